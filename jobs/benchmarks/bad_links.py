@@ -20,13 +20,13 @@ steps between two averages of a fragment.
 
 from __future__ import annotations
 
-import argparse
 import gc
 import logging
 import random
 import statistics
 from collections.abc import Callable
 
+from costs.command_line import Parser
 from testbed import linked_peers
 from testbed.shrunk import EXAMPLE, EXAMPLE_VALUES, ShrunkTeam
 
@@ -150,9 +150,7 @@ PARTS = {
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = Parser(__doc__)
     parser.add_argument("parts", nargs="+", choices=[*PARTS])
     parser.add_argument("--seeds", nargs="+", type=int, default=[1])
     options = parser.parse_args()

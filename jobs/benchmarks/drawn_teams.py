@@ -22,6 +22,7 @@ import tomllib
 from pathlib import Path
 
 import torch
+from costs.command_line import Parser
 from drawn_teams_parts import report
 from drawn_teams_parts.settings import Machine, Setting, drawn
 from drawn_teams_parts.tasks import TASKS
@@ -69,23 +70,16 @@ def tune() -> None:
 
 
 def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = Parser(__doc__)
     add = parser.add_argument
-    add("--first-seed", type=int, default=4000)
-    add("--teams", type=int, default=60)
+    parser.number("--first-seed", 0, 10**5, default=4000)
+    parser.number("--teams", 1, 10**4, default=60)
     add("--set", action="append", default=[], metavar="OPTION=VALUE", help="of the peers, as TOML")
-    add("--sizes", nargs="+", type=int, default=[], help="of equal peers with AdamW on a fast link")
+    parser.number("--sizes", 2, 64, nargs="+", help="of equal peers with AdamW on a fast link")
     add("--all", action="store_true", help="print each team, and not only the worst")
     add("--tune", action="store_true", help="only try the best rates, their halves and doubles")
-    add("--cores", type=int, default=2)
+    parser.number("--cores", 1, 1024, default=2)
     options = parser.parse_args()
-    limits = [("first-seed", options.first_seed, 0, 10**5), ("teams", options.teams, 1, 10**4)]
-    limits += [("cores", options.cores, 1, 1024), *(("sizes", one, 2, 64) for one in options.sizes)]
-    for name, value, least, most in limits:
-        if not least <= value <= most:
-            parser.error(f"--{name} = {value} is not allowed: expected {least} to {most}")
     try:
         options.table = tomllib.loads("\n".join(options.set))
         plan_of(options.table, Path())

@@ -27,25 +27,17 @@ from __future__ import annotations
 
 import argparse
 import importlib.util
-import shutil
 import sys
 from pathlib import Path
 
+from costs.command_line import Parser
 from costs.common import machine, markdown
 from gain_parts import picture
 from gain_parts.comparisons import NAMES, Point, compare
 from gain_parts.settings import ddp_mbit
-from learners.runs import ALONE, DDP, DILOCO, IDEAL, Results, Run
+from learners.runs import ALONE, DDP, DILOCO, IDEAL, Results, Run, open_results
 from learners.tables import TEAM, Study, interval
 from learners.team import carry_out, prepare
-
-LIMITS = {
-    "divisors": (1, 256),
-    "seeds": (1, 1000),
-    "steps": (1, 1_000_000),
-    "step-ms": (1, 10_000),
-    "cores": (2, 1024),
-}
 
 
 def main() -> None:
@@ -55,9 +47,8 @@ def main() -> None:
     methods = [ALONE, IDEAL, *options.methods] if options.methods else []
 
     def wanted() -> list[Run]:
-        results.missing.clear()
-        compare(study, team, options.divisors)
-        return [run for run in results.missing if run.method in methods]
+        missing = results.lacked_by(lambda: compare(study, team, options.divisors))
+        return [run for run in missing if run.method in methods]
 
     prepare()
     failed = carry_out(wanted, results, options.cores, needs=cores_for)
@@ -89,36 +80,25 @@ def report(points: list[Point]) -> str:
 
 
 def arguments() -> tuple[argparse.Namespace, Results]:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = Parser(__doc__)
     methods = [name for name in NAMES if name != DILOCO or importlib.util.find_spec("torchft")]
     add = parser.add_argument
     add("by", choices=["bandwidth"], help="what differs between the rows")
     methods_help = "to run, beside one process and ideal DDP; none only prints"
     add("--methods", nargs="*", choices=[*methods, IDEAL], default=methods, help=methods_help)
-    add("--divisors", nargs="+", type=int, default=[1, 32, 128], help="of DDP's bandwidth")
-    add("--seeds", type=int, default=3, help="number of seeds")
-    add("--steps", type=int, default=300)
-    add("--step-ms", type=int, default=150, help="least time of a step")
+    parser.number("--divisors", 1, 256, nargs="+", default=[1, 32, 128], help="of DDP's bandwidth")
+    parser.number("--seeds", 1, 1000, default=3, help="number of seeds")
+    parser.number("--steps", 1, 1_000_000, default=300)
+    parser.number("--step-ms", 1, 10_000, default=150, help="least time of a step")
     add("--usual-rate", action="store_true", help="do not search for the best learning rate")
-    add("--cores", type=int, default=2, help="with more, teams run side by side")
+    parser.number("--cores", 2, 1024, default=2, help="with more, teams run side by side")
     add("--results", type=Path, default=Path("out/gain.jsonl"))
     add("--picture", type=Path, help="by default beside the results")
     options = parser.parse_args()
 
-    for name, (least, most) in LIMITS.items():
-        given = getattr(options, name.replace("-", "_"))
-        for value in given if isinstance(given, list) else [given]:
-            if not least <= value <= most:
-                parser.error(f"--{name} = {value} is not allowed: expected {least} to {most}")
-    for program in ("ip", "tc"):
-        if options.methods and not shutil.which(program):
-            parser.error(f"this script needs the program {program}")
-    try:
-        results = Results(options.results)
-    except (OSError, ValueError, KeyError, TypeError) as error:
-        parser.error(f"--results = {options.results} is not usable as a file of results: {error}")
+    if options.methods:
+        parser.require("ip", "tc")
+    results = open_results(parser, options.results)
     options.picture = options.picture or options.results.with_suffix(".png")
     if options.picture.suffix != ".png" or not options.picture.parent.is_dir():
         parser.error(f"--picture = {options.picture} is not a .png file in an existing folder")

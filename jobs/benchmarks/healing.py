@@ -19,27 +19,19 @@ import tempfile
 from pathlib import Path
 
 import h5py
+from costs.command_line import Parser
+from costs.common import spread
+from testbed.launching import sets
 
 SLACKS_MS = (20, 60)
 
 SETTINGS = (
-    *(
-        "run.nodes=6",
-        "run.cycles=9",
-        "elevator.hub_count=2",
-        # Without this, all of so few nodes act as hubs after the crash, and a whole cycle is lost.
-        "elevator.counts_itself=true",
-        "data.dataset=synthetic",
-        "data.samples=300",
-        "model.name=logistic",
-    ),
-    *(
-        "clock.kind=realtime",
-        "clock.period_s=1",
-        "faults.real=true",
-        "faults.crash_cycle=5",
-        "faults.crash_hubs=all",
-    ),
+    *("run.nodes=6", "run.cycles=9", "elevator.hub_count=2"),
+    # Without this, all of so few nodes act as hubs after the crash, and a whole cycle is lost.
+    "elevator.counts_itself=true",
+    *("data.dataset=synthetic", "data.samples=300", "model.name=logistic"),
+    *("clock.kind=realtime", "clock.period_s=1"),
+    *("faults.real=true", "faults.crash_cycle=5", "faults.crash_hubs=all"),
 )
 
 
@@ -50,27 +42,10 @@ def healed_ms(slack_ms: float, seed: int, folder: Path) -> tuple[float, float] |
     Returns None if there were no new hubs.
     """
     path = folder / f"{slack_ms}-{seed}.h5"
-    settings = [
-        part
-        for one in (*SETTINGS, f"clock.slack_ms={slack_ms}", f"run.seed={seed}")
-        for part in ("--set", one)
-    ]
-    launcher = [
-        f"{sys.prefix}/bin/mpirun",
-        "--with-ft",
-        "ulfm",
-        "-n",
-        "6",
-        sys.executable,
-        "-m",
-        "mpi4py",
-        "-m",
-        "healmpi",
-        "run",
-    ]
-    subprocess.run(
-        [*launcher, *settings, "-o", str(path)], capture_output=True, timeout=120, check=False
-    )
+    settings = sets(*SETTINGS, f"clock.slack_ms={slack_ms}", f"run.seed={seed}")
+    launcher = [f"{sys.prefix}/bin/mpirun", "--with-ft", "ulfm", "-n", "6", sys.executable]
+    command = [*launcher, "-m", "mpi4py", "-m", "healmpi", "run", *settings, "-o", path]
+    subprocess.run(command, capture_output=True, timeout=120, check=False)
     with h5py.File(path) as file:
         found = file["summary"]
         if found.attrs["verdict"] != "VALID":
@@ -79,9 +54,9 @@ def healed_ms(slack_ms: float, seed: int, folder: Path) -> tuple[float, float] |
 
 
 def main() -> None:
-    if not all(word.isdecimal() for word in sys.argv[1:]):
-        sys.exit(__doc__)
-    runs = int(sys.argv[1]) if len(sys.argv) > 1 else 20
+    parser = Parser(__doc__)
+    parser.number("runs", 1, 1000, nargs="?", default=20, help="for each value of the option")
+    runs = parser.parse_args().runs
     medians = []
     with tempfile.TemporaryDirectory() as name:
         for slack_ms in SLACKS_MS:
@@ -89,13 +64,11 @@ def main() -> None:
             known = [one for one in found if one is not None]
             if not known:
                 sys.exit(f"slack {slack_ms} ms: no run had new hubs; are the cores idle?")
-            noticed, healed = (sorted(one[place] for one in known) for place in range(2))
+            noticed, healed = zip(*known, strict=True)
             medians.append(statistics.median(healed))
             print(
                 f"slack {slack_ms} ms, {len(known)} of {runs} runs: detected after "
-                f"{statistics.median(noticed):.0f} ms "
-                f"({noticed[0]:.0f} to {noticed[-1]:.0f}), averaged again after "
-                f"{medians[-1]:.0f} ms ({healed[0]:.0f} to {healed[-1]:.0f})",
+                f"{spread(noticed, 0)} ms, averaged again after {spread(healed, 0)} ms",
                 flush=True,
             )
     deadlines = (medians[1] - medians[0]) / (SLACKS_MS[1] - SLACKS_MS[0])

@@ -10,13 +10,13 @@ the ratios of all rounds.
 
 from __future__ import annotations
 
-import sys
 import time
 import warnings
 from collections.abc import Callable
 
 import numpy as np
 import torch
+from costs.command_line import Parser
 from costs.common import Row, markdown, spread
 from opacus import PrivacyEngine
 from torch.utils.data import DataLoader, TensorDataset
@@ -77,7 +77,9 @@ def passes(options: tuple[str, ...]) -> list[Callable[[int], object]]:
 
 
 def main() -> None:
-    rounds = int(sys.argv[1]) if len(sys.argv) > 1 else 9
+    parser = Parser(__doc__)
+    parser.number("rounds", 1, 1000, nargs="?", default=9)
+    rounds = parser.parse_args().rounds
     warnings.filterwarnings("ignore", "Secure RNG turned off|Full backward hook is firing")
     print(markdown([row(name, rounds) for name in MODELS]))
 

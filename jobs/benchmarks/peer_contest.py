@@ -13,7 +13,6 @@ half a second on one core. docs/generators/contest_table.py reads the files.
 
 from __future__ import annotations
 
-import argparse
 import fnmatch
 import gc
 import json
@@ -22,6 +21,7 @@ import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
+from costs.command_line import Parser
 from racing import alone, race
 from racing.entrant import Entrant
 from racing.tuning import best_choice
@@ -82,9 +82,7 @@ def store_run(path: Path, config: Config, entrant: Entrant) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = Parser(__doc__)
     action = parser.add_mutually_exclusive_group(required=True)
     action.add_argument("-o", dest="folder", type=Path, help="the folder for the results")
     action.add_argument("--tune", choices=FIELDS)

@@ -24,7 +24,6 @@ from __future__ import annotations
 import argparse
 import functools
 import os
-import shutil
 import sys
 from collections.abc import Iterator
 from dataclasses import replace
@@ -32,8 +31,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import torch
+from costs.command_line import Parser
 from costs.common import Row, machine, markdown
-from learners.runs import ALONE, IDEAL, PEER, Results, Run
+from learners.runs import ALONE, IDEAL, PEER, Results, Run, open_results
 from learners.tables import TEAM, Series, share_of_gain
 from learners.team import carry_out, prepare
 from recipes_parts import loops
@@ -134,51 +134,36 @@ def main() -> None:
     def rows() -> list[Row]:
         return [row for name in options.recipes for row in comparison.rows(name)]
 
-    def wanted() -> list[Run]:
-        results.missing.clear()
-        rows()
-        return [*results.missing]
-
     loops.split_digits()
     prepare()
     conduct = functools.partial(outcome_of, scripts)
-    failed = carry_out(wanted, results, options.side_by_side, conduct)
+    failed = carry_out(lambda: results.lacked_by(rows), results, options.side_by_side, conduct)
     print(f"Machine: {machine()}.\n\nHeld-out losses, and their rates:\n\n{markdown(rows())}")
     if failed:
         sys.exit(f"Runs that have failed, and whose rows are left out: {len(failed)}.")
 
 
 def arguments() -> tuple[argparse.Namespace, Results, dict[str, Script]]:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = Parser(__doc__)
     add = parser.add_argument
     add("recipes", nargs="+", choices=RECIPES)
     add("--model", help="for `lora`: its name on the Hugging Face Hub, or its folder")
-    add("--first-seed", type=int, default=101)
-    add("--seeds", type=int, default=3, help="number of seeds")
-    add("--steps", type=int, help="instead of each recipe's own")
+    parser.number("--first-seed", 1, 10**6, default=101)
+    parser.number("--seeds", 1, 10**6, default=3, help="number of seeds")
+    parser.number("--steps", 1, 10**6, help="instead of each recipe's own")
     add("--usual-rate", action="store_true", help="do not search for the best learning rates")
-    add("--side-by-side", type=int, default=2, help="number of runs at a time")
+    parser.number("--side-by-side", 1, 10**6, default=2, help="number of runs at a time")
     add("--results", type=Path, default=Path("out/recipes.jsonl"))
     options = parser.parse_args()
 
-    for name in ("first-seed", "seeds", "steps", "side-by-side"):
-        value = getattr(options, name.replace("-", "_"))
-        if value is not None and not 1 <= value <= 10**6:
-            parser.error(f"--{name} = {value} is not allowed: expected 1 to {10**6}")
-    if not shutil.which("ip"):
-        parser.error("this script needs the program ip")
+    parser.require("ip")
     scripts = {**LOOPS}
     if "lora" in options.recipes:
         scripts["lora"] = _fine_tuning(options.model, parser)
-    try:
-        return options, Results(options.results, Outcome), scripts
-    except (OSError, ValueError, KeyError, TypeError) as error:
-        parser.error(f"--results = {options.results} is not usable as a file of results: {error}")
+    return options, open_results(parser, options.results, Outcome), scripts
 
 
-def _fine_tuning(model: str | None, parser: argparse.ArgumentParser) -> Script:
+def _fine_tuning(model: str | None, parser: Parser) -> Script:
     if model is None:
         parser.error("`lora` needs --model, such as EleutherAI/pythia-14m")
     os.environ["TOKENIZERS_PARALLELISM"] = "false"  # its threads would not survive a fork

@@ -3,7 +3,7 @@
 Leave two cores idle meanwhile.
 
     bash jobs/setup.sh && . jobs/mpi-env.sh
-    .venv/bin/python jobs/benchmarks/run.py [--rounds 3] [--only floor] [--json FILE]
+    .venv/bin/python jobs/benchmarks/run.py [--rounds 3] [--only floor]
     .venv/bin/python jobs/benchmarks/run.py --only device --device cuda
 
 Each group of measurements is a file in jobs/benchmarks/costs, whose head says how it measures.
@@ -18,12 +18,9 @@ Each group of measurements is a file in jobs/benchmarks/costs, whose head says h
 
 from __future__ import annotations
 
-import argparse
-import json
-from pathlib import Path
-
 import torch
 from costs import codecs, device, estimates, floor, messaging, scoring
+from costs.command_line import Parser
 from costs.common import machine
 
 GROUPS = {
@@ -37,35 +34,19 @@ GROUPS = {
 
 
 def main() -> None:
-    options = _options()
-    report: dict = {"machine": machine(options.device)}
-    print(f"Machine: {report['machine']}. Medians, with the range of the ratios.")
-    for name in [options.only] if options.only else GROUPS:
-        group = GROUPS[name]
-        further = [options.device] if group is device else []
-        report[name] = group.measure(options.rounds, *further)
-        print(f"\n{group.table(report[name])}", flush=True)
-    if options.json:
-        options.json.write_text(json.dumps(report, indent=1))
-
-
-def _options() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
-    parser.add_argument("--rounds", type=int, default=3, help="measurements of each kind")
+    parser = Parser(__doc__)
+    parser.number("--rounds", 1, 1000, default=3, help="measurements of each kind")
     parser.add_argument("--only", choices=GROUPS, help="only this group")
-    parser.add_argument(
-        "--device", choices=("cpu", "cuda"), default="cpu", help="of group `device`"
-    )
-    parser.add_argument("--json", type=Path, help="also write the numbers to this file")
+    parser.add_argument("--device", choices=("cpu", "cuda"), default="cpu", help="of `device`")
     options = parser.parse_args()
-    if options.rounds < 1:
-        parser.error(f"--rounds = {options.rounds} is not allowed: expected 1 or more")
     if options.device == "cuda" and not torch.cuda.is_available():
         found = f"torch {torch.__version__} finds no GPU"
         parser.error(f"--device = 'cuda' is not allowed: {found}; use 'cpu'")
-    return options
+    print(f"Machine: {machine(options.device)}. Medians, with the range of the ratios.")
+    for name in [options.only] if options.only else GROUPS:
+        group = GROUPS[name]
+        further = [options.device] if group is device else []
+        print(f"\n{group.table(group.measure(options.rounds, *further))}", flush=True)
 
 
 if __name__ == "__main__":

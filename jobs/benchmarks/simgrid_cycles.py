@@ -23,6 +23,7 @@ import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
+from costs.command_line import Parser
 from costs.common import markdown
 
 from healmpi.algorithms.allreduce.quorum import COPIES, folded
@@ -188,9 +189,7 @@ def table(ranks: int, times_s: dict[str, list[float]]) -> str:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = Parser(__doc__)
     parser.add_argument("ranks", type=int, nargs="*", default=[256, 1024, 4096])
     parser.add_argument("--algorithms", nargs="+", choices=ALGORITHMS, default=ALGORITHMS)
     parser.add_argument("--model-bytes", type=int, default=LENET_BYTES)

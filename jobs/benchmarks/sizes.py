@@ -28,12 +28,12 @@ import gc
 import importlib
 import json
 import math
-import shutil
 import signal
 import sys
 from pathlib import Path
 
 import torch
+from costs.command_line import Parser
 from costs.common import machine, markdown
 from sizes_parts import loops
 from sizes_parts.study import MEASURES, Study, TrialFailed
@@ -46,14 +46,6 @@ USUAL_CODECS = ["auto", "none", "int2"]
 
 MEASURED_MILLIONS = 600
 """By default, the rounds on loopback average about so many values, but they are 5 to 40."""
-
-LIMITS = {
-    "millions": (0.05, 2000),
-    "peers": (2, 64),
-    "rounds": (1, 10_000),
-    "step-ms": (0, 10_000),
-    "least-s": (0, 1000),
-}
 
 
 def main() -> None:
@@ -112,28 +104,22 @@ def table(columns: dict[str, dict[str, str]]) -> str:
 
 
 def arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = Parser(__doc__)
     add = parser.add_argument
-    add("--millions", nargs="+", type=float, default=[3.7, 30, 124], help="of parameters")
-    add("--peers", type=int, default=2)
+    parser.number("--millions", 0.05, 2000, nargs="+", default=[3.7, 30, 124], help="of parameters")
+    parser.number("--peers", 2, 64, default=2)
     add("--measures", nargs="+", choices=MEASURES, default=[*MEASURES])
     codecs_help = "for bytes; loopback has the first, and gpu the default"
     add("--codecs", nargs="+", choices=CODECS, default=USUAL_CODECS, help=codecs_help)
-    add("--rounds", type=int, help="least number that is measured; by default 5 to 40")
-    add("--step-ms", type=float, default=1.0, help="sleep of a step, for bytes and loopback")
-    add("--least-s", type=float, default=5.0, help="least time of a measurement of peers")
+    parser.number("--rounds", 1, 10_000, help="least number that is measured; by default 5 to 40")
+    parser.number(
+        "--step-ms", 0.0, 10_000, default=1.0, help="a step's sleep in bytes and loopback"
+    )
+    parser.number("--least-s", 0.0, 1000, default=5.0, help="least time of a measurement of peers")
     add("--json", type=Path, help="a file for the table and the figures of each process")
     options = parser.parse_args()
 
-    for name, (least, most) in LIMITS.items():
-        given = getattr(options, name.replace("-", "_"))
-        for value in given if isinstance(given, list) else [given]:
-            if value is not None and not least <= value <= most:
-                parser.error(f"--{name} = {value} is not allowed: expected {least} to {most}")
-    if not shutil.which("ip"):
-        parser.error("this script needs the program ip")
+    parser.require("ip")
     if options.json:
         try:
             options.json.parent.mkdir(parents=True, exist_ok=True)

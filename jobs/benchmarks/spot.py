@@ -28,15 +28,14 @@ import argparse
 import functools
 import importlib
 import importlib.util
-import math
 import os
-import shutil
 import sys
 from dataclasses import replace
 from pathlib import Path
 
+from costs.command_line import Parser
 from costs.common import Row, machine, markdown
-from learners.runs import PEER, PEERS, WAITING_PEER, Results, Run
+from learners.runs import PEER, PEERS, WAITING_PEER, Results, Run, open_results
 from learners.tables import Series, Study, excess, interval
 from learners.team import carry_out, prepare
 from spot_parts import trace
@@ -65,9 +64,7 @@ def main() -> None:
 
     def wanted() -> list[Run]:
         """Take one seed at a time, so that its methods run side by side and meet the same load."""
-        results.missing.clear()
-        measured()
-        return sorted(results.missing, key=lambda run: (run.seed, run.rate))
+        return sorted(results.lacked_by(measured), key=lambda run: (run.seed, run.rate))
 
     os.environ["TORCHFT_USE_OTEL"] = "false"
     for method in options.methods:
@@ -107,36 +104,26 @@ def row(series: Series, by_method: dict[str, Series | None]) -> Row:
 
 
 def arguments() -> tuple[argparse.Namespace, list[trace.Machine], Results]:
-    parser = argparse.ArgumentParser(
-        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = Parser(__doc__)
     methods = [name for name, method in METHODS.items() if importlib.util.find_spec(method.module)]
     add = parser.add_argument
     add("trace", type=Path, metavar="TRACE")
     add("--methods", nargs="+", choices=methods, default=methods)
-    add("--processes", type=int, default=8, help="the most machines at a time")
-    add("--seeds", type=int, default=3, help="number of seeds")
-    add("--steps", type=int, default=640, help="of a machine that lives throughout and never waits")
-    add("--step-ms", type=int, default=500, help="least time of a step")
-    add("--rate", type=float, help="a learning rate for all, instead of a search for each")
+    parser.number("--processes", 1, 1000, default=8, help="the most machines at a time")
+    parser.number("--seeds", 1, 1000, default=3, help="number of seeds")
+    parser.number("--steps", 1, 10**6, default=640, help="of a machine that never dies or waits")
+    parser.number("--step-ms", 1, 10**6, default=500, help="least time of a step")
+    parser.number(
+        "--rate", 1e-9, 1000, help="a learning rate for all, instead of a search for each"
+    )
     add("--usual-rate", action="store_true", help="do not search for the best learning rate")
-    add("--beta1", type=float, default=0.7, help="the momentum of AdamW")
-    add("--local-steps", type=int, default=0, help="between averages of peers; 0: they choose")
-    add("--side-by-side", type=int, default=3, help="number of runs at a time")
+    parser.number("--beta1", 0.0, 0.9999, default=0.7, help="the momentum of AdamW")
+    parser.number("--local-steps", 0, 10**6, default=0, help="between averages; 0: peers choose")
+    parser.number("--side-by-side", 1, 1000, default=3, help="number of runs at a time")
     add("--results", type=Path, help="by default out/spot-TRACE.jsonl")
     options = parser.parse_args()
 
-    for name in ("processes", "seeds", "steps", "step-ms", "side-by-side"):
-        if (value := getattr(options, name.replace("-", "_"))) < 1:
-            parser.error(f"--{name} = {value} is not allowed: expected 1 or more")
-    if options.rate is not None and not 0 < options.rate < math.inf:
-        parser.error(f"--rate = {options.rate} is not allowed: expected a positive number")
-    if not 0 <= options.beta1 < 1:
-        parser.error(f"--beta1 = {options.beta1} is not allowed: expected 0 or more, and below 1")
-    if options.local_steps < 0:
-        parser.error(f"--local-steps = {options.local_steps} is not allowed: expected 0 or more")
-    if not shutil.which("ip"):
-        parser.error("this script needs the program ip")
+    parser.require("ip")
     try:
         machines = trace.read(options.trace)
         for seed in range(TUNING_SEED, options.seeds):
@@ -144,10 +131,7 @@ def arguments() -> tuple[argparse.Namespace, list[trace.Machine], Results]:
     except (OSError, ValueError) as error:
         parser.error(f"{options.trace} is not usable as a trace: {error}")
     path = options.results or Path(f"out/spot-{options.trace.stem}.jsonl")
-    try:
-        return options, machines, Results(path, Outcome)
-    except (OSError, ValueError, KeyError, TypeError) as error:
-        parser.error(f"--results = {path} is not usable as a file of results: {error}")
+    return options, machines, open_results(parser, path, Outcome)
 
 
 if __name__ == "__main__":

@@ -46,7 +46,7 @@ def compared(overrides: Sequence[str], device: str, rounds: int) -> dict:
     if device == "cuda":
         torch.cuda.reset_peak_memory_stats()
     runs = {"vmap": prepare("vmap")}
-    host_rate(*runs["vmap"], True)
+    host_rate(*runs["vmap"])
     counts = runs["vmap"][1].learner.staging
     found: dict = {
         "uploads": counts.uploads / counts.downloads,
@@ -57,7 +57,7 @@ def compared(overrides: Sequence[str], device: str, rounds: int) -> dict:
     for _ in range(rounds):
         found.setdefault("loop", []).append(bare.rate(3))
         for kind, run in runs.items():
-            found.setdefault(kind, []).append(host_rate(*run, True))
+            found.setdefault(kind, []).append(host_rate(*run))
     return found
 
 

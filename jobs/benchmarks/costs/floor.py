@@ -4,9 +4,6 @@ The cycles have messages and no evaluation. The loop trains on the same shards, 
 optimizer per node. Both alternate, on one thread, in three times as many rounds. The result is
 trainings per second in the fastest cycle of each round, since other users of a machine can only
 slow it down.
-
-Nodes of one process hand their models to each other directly, and Elevator needs no messages there.
-The row "with overlay messages" turns that off.
 """
 
 from __future__ import annotations
@@ -19,20 +16,8 @@ FLOORS = {
     "Spambase, gossip": ("logistic", 60, ["run.algorithm=gossip"]),
     "Spambase, epidemic": ("logistic", 60, ["run.algorithm=epidemic"]),
     "Spambase, HEAL": ("logistic", 40, ["run.algorithm=heal"]),
-    "Spambase, HEAL, with overlay messages": ("logistic", 40, ["run.algorithm=heal"]),
-    "Spambase, gossip, serial learner": (
-        "logistic",
-        20,
-        ["run.algorithm=gossip", "learner.kind=serial"],
-    ),
-    "MLP 64, gossip": ("mlp", 8, ["run.algorithm=gossip", "model.hidden=[64]"]),
     "MLP 200-200, gossip": ("mlp", 4, ["run.algorithm=gossip"]),
     "LeNet5, gossip": ("lenet5", 2, ["run.algorithm=gossip"]),
-    "LeNet5 with average pooling, gossip": (
-        "lenet5",
-        2,
-        ["run.algorithm=gossip", "model.pooling=average"],
-    ),
 }
 
 
@@ -40,31 +25,29 @@ def measure(rounds: int) -> dict:
     return {name: _floor(name, 3 * rounds) for name in FLOORS}
 
 
-def _floor(name: str, rounds: int) -> dict:
+def _floor(name: str, rounds: int) -> tuple[list[float], list[float]]:
+    """The trainings per second of healmpi and of the loop, in each round."""
     model, cycles, further = FLOORS[name]
     config, prepared = prepared_run([*MODELS[model][0], *further, f"run.cycles={cycles}"])
-    bare, direct = TorchLoop(config, prepared), "message" not in name
+    bare = TorchLoop(config, prepared)
     ours, floor = [], []
-    host_rate(config, prepared, direct)
+    host_rate(config, prepared)
     bare.rate(1)
     for _ in range(rounds):
-        ours.append(host_rate(config, prepared, direct))
+        ours.append(host_rate(config, prepared))
         floor.append(bare.rate(max(1, cycles // 4)))
-    ratios = [one / other for one, other in zip(ours, floor, strict=True)]
-    return {"trainings_per_s": ours, "floor_trainings_per_s": floor, "ratios": ratios}
+    return ours, floor
 
 
 def table(found: dict) -> str:
-    rows = []
-    for name, floor in found.items():
-        ours, bare = max(floor["trainings_per_s"]), max(floor["floor_trainings_per_s"])
-        rows.append(
-            {
-                "100 nodes": name,
-                "healmpi, trainings/s": f"{ours:.0f}",
-                "torch loop": f"{bare:.0f}",
-                "ratio": f"{ours / bare:.2f}",
-                "ratio by round": spread(floor["ratios"]),
-            }
-        )
+    rows = [
+        {
+            "100 nodes": name,
+            "healmpi, trainings/s": f"{max(ours):.0f}",
+            "torch loop": f"{max(floor):.0f}",
+            "ratio": f"{max(ours) / max(floor):.2f}",
+            "ratio by round": spread([one / other for one, other in zip(ours, floor, strict=True)]),
+        }
+        for name, (ours, floor) in found.items()
+    ]
     return markdown(rows)

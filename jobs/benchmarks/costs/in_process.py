@@ -6,12 +6,10 @@ import time
 from collections.abc import Sequence
 
 import torch
-from torch import nn
 
 from healmpi.clocks.choose import host_of, transport_of
 from healmpi.config.configuration import Config
 from healmpi.job.ranks import Ranks
-from healmpi.learning.convolutions import PooledConv2d
 from healmpi.runs.preparation import Prepared, prepare
 
 from .common import COMMON
@@ -23,26 +21,16 @@ def prepared_run(overrides: Sequence[str]) -> tuple[Config, Prepared]:
     return config, prepare(config, Ranks())
 
 
-def host_rate(config: Config, prepared: Prepared, direct: bool) -> float:
-    """Return the trainings per second in the fastest cycle of a run.
-
-    direct: whether overlay steps and rounds may be computed without messages.
-    """
+def host_rate(config: Config, prepared: Prepared) -> float:
+    """Return the trainings per second in the fastest cycle of a run."""
     rates, ended = [0.0], [0.0]
 
     def sink(rows, groups, faults) -> None:
         ended.append(time.perf_counter())
         rates.append(int(rows.trained.sum()) / (ended[-1] - ended[-2]))
 
-    transport = transport_of(
-        prepared.clock,
-        None,
-        config.run.nodes,
-        prepared.vector_size,
-        config.chosen.average,
-        60.0,
-        direct=direct,
-    )
+    size, average = prepared.vector_size, config.chosen.average
+    transport = transport_of(prepared.clock, None, config.run.nodes, size, average, timeout_s=60.0)
     host = host_of(prepared.clock)
     host(config, transport, prepared.nodes, prepared.learner, sink, lambda progress: None).run()
     return max(rates)
@@ -59,8 +47,7 @@ class TorchLoop:
         self._steps, self._loss = config.learner.local_steps or None, config.chosen.task.loss
         self._nodes = []
         for part in prepared.parts:
-            module = plain(config.chosen.model.build(data.input_shape, data.classes))
-            module.to(self._device)
+            module = config.chosen.model.build(data.input_shape, data.classes).to(self._device)
             kind = torch.optim.SGD if config.learner.optimizer == "sgd" else torch.optim.Adam
             optimizer = kind(module.parameters(), lr=config.learner.learning_rate)
             x, y = (
@@ -84,20 +71,3 @@ class TorchLoop:
         if self._device == "cuda":
             torch.cuda.synchronize()
         return time.perf_counter() - started
-
-
-def plain(network: nn.Module) -> nn.Module:
-    """Return the network with torch's own layers: each convolution is followed by its pooling."""
-    if not isinstance(network, nn.Sequential):
-        return network
-    layers: list = []
-    for layer in network:
-        if isinstance(layer, PooledConv2d):
-            channels = layer.in_channels, layer.out_channels
-            layers += [
-                nn.Conv2d(*channels, layer.kernel_size, padding=layer.padding),
-                nn.AvgPool2d(2),
-            ]
-        else:
-            layers.append(layer)
-    return nn.Sequential(*layers)

@@ -1,7 +1,7 @@
 """Models that healmpi sends between two ranks, compared with mpi4py's Send and Recv.
 
-`healmpi bench exchange` measures them: one per tick, one per tick with results.wire_checks, and
-bursts of 16 (four of 4 MB) in one and in both directions. If .venv-mpich exists, also under MPICH.
+`healmpi bench exchange` measures them, one per tick. Its own table also has bursts and wire checks.
+If .venv-mpich exists, also under MPICH.
 """
 
 from __future__ import annotations
@@ -19,21 +19,12 @@ from .common import markdown, mpirun, spread
 
 # Bytes of a model. 246,824 is LeNet5.
 SIZES = [8, 100_000, 246_824, 796_840, 4_194_304]
-
-
-# (variant of `healmpi bench exchange`, whether it sends several messages) -> name in the report
-WAYS = {
-    ("raw", False): "raw_s", ("world", False): "healmpi_s", ("world with sums", False): "checked_s",
-    ("raw", True): "raw_burst_s", ("world", True): "burst_s",
-    ("raw, both ways", True): "raw_both_s", ("world, both ways", True): "both_s",
-}  # fmt: skip
+VARIANTS = (b"raw", b"world")
+"""Those of `healmpi bench exchange` for mpi4py and for healmpi."""
 
 
 def measure(rounds: int) -> dict:
-    """Run `healmpi bench exchange`.
-
-    Returns MPI library -> bytes of a model -> name -> seconds per message in each round.
-    """
+    """Return MPI library -> bytes of a model -> variant -> seconds per message in each round."""
     found = {}
     with tempfile.TemporaryDirectory() as folder:
         for prefix in (sys.prefix, sys.prefix + "-mpich"):
@@ -51,35 +42,26 @@ def measure(rounds: int) -> dict:
     return found
 
 
-def _exchanges(file) -> dict:
-    """Return bytes of a model -> name -> seconds per message in each round, from an open file."""
-    found: dict[int, dict[str, list[float]]] = {size: {} for size in SIZES}
+def _exchanges(file: h5py.File) -> dict:
+    found: dict[int, dict[bytes, list[float]]] = {size: {} for size in SIZES}
     cases, samples = file["cases"], {name: column[:] for name, column in file["samples"].items()}
     for case, (variant, size, degree) in enumerate(
         zip(cases["variant"][:], cases["bytes"][:], cases["degree"][:], strict=True)
     ):
+        if variant not in VARIANTS or degree > 1:
+            continue
         seconds, numbers = (samples[name][samples["case"] == case] for name in ("seconds", "round"))
-        found[int(size)][WAYS[variant.decode(), degree > 1]] = [
+        found[int(size)][variant] = [
             float(np.median(seconds[numbers == one])) for one in np.unique(numbers)
         ]
     return found
 
 
 def table(found: dict) -> str:
-    """Return a table for each MPI library."""
-    return "\n\n".join(_table_of(library, by_size) for library, by_size in found.items())
-
-
-def _table_of(library: str, by_size: dict) -> str:
     rows = [
-        {
-            f"{library}: bytes": str(size),
-            "one per tick": _cell(one["raw_s"], one["healmpi_s"]),
-            "with wire checks": _cell(one["raw_s"], one["checked_s"]),
-            "burst one way": _cell(one["raw_burst_s"], one["burst_s"]),
-            "burst both ways": _cell(one["raw_both_s"], one["both_s"]),
-        }
-        for size, one in by_size.items()
+        {"MPI": library, "bytes": str(size), "one per tick": _cell(*map(times_s.get, VARIANTS))}
+        for library, by_size in found.items()
+        for size, times_s in by_size.items()
     ]
     return markdown(rows)
 

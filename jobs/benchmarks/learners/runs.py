@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from pathlib import Path
+
+from costs.command_line import Parser
 
 ALONE = "alone"
 DDP = "ddp"
@@ -102,3 +105,16 @@ class Results:
         missing = [run for run in runs if run not in self._outcomes]
         self.missing += missing
         return [] if missing else [self._outcomes[run] for run in runs]
+
+    def lacked_by(self, look_up: Callable[[], object]) -> list[Run]:
+        """Return the runs that this function asks for in vain."""
+        self.missing.clear()
+        look_up()
+        return [*self.missing]
+
+
+def open_results(parser: Parser, path: Path, outcome_type: type = Outcome) -> Results:
+    try:
+        return Results(path, outcome_type)
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        parser.error(f"--results = {path} is not usable as a file of results: {error}")
