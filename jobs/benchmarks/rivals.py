@@ -5,13 +5,13 @@
 A turn takes about three minutes. A program that cannot be imported is left out. decentralizepy needs
 Linux with user namespaces and `ip`.
 
-All run FedAvg on one thread, with the same network, first weights, shards, batch size and plain
+All run FedAvg on one thread, with the same network, first weights, shards, batches and plain
 SGD, and without evaluation. Each turn has a new seed, and reverses the order of the programs.
 A program gets a new process, and runs three times in it:
 
 1. one cycle, which warms up. Its steps and samples are counted, and must be the workload's;
 2. one cycle, which also has the cost of starting and ending a run;
-3. the workload's cycles and one more. Plain torch then scores the model.
+3. the workload's cycles and one more. Then the model is scored.
 
 The rate comes from the difference of the last two times. They are processor seconds of the process
 and all its children, so the waiting of decentralizepy's processes is free.

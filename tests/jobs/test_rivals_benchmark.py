@@ -9,7 +9,7 @@ import pytest
 import rivals
 import torch
 from rivals_parts.workloads import WORKLOADS, Job, loss
-from torch.nn.utils import parameters_to_vector
+from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
 PROGRAMS = ("healmpi", *rivals.RIVALS)
 
@@ -18,24 +18,36 @@ def weights_of(network: torch.nn.Module) -> torch.Tensor:
     return torch.cat([tensor.detach().flatten() for tensor in network.parameters()])
 
 
-def change_by_fedavg(job: Job) -> torch.Tensor:
-    """With equal shards and one step on each, a cycle is a step along the mean gradient."""
+def by_plain_torch(job: Job, cycles: int) -> torch.Tensor:
     network = copy.deepcopy(job.network)
-    for x, y in job.shards:
-        loss(network(x), y).backward()
-    total = parameters_to_vector(tensor.grad for tensor in network.parameters())
-    return -job.workload.rate * total / len(job.shards)
+    optimizer = torch.optim.SGD(network.parameters(), job.workload.rate)
+    average = parameters_to_vector(network.parameters()).detach()
+    passes = [job.passes(node) for node in range(job.workload.nodes)]
+    for _ in range(cycles):
+        trained = []
+        for batches in map(next, passes):
+            vector_to_parameters(average.clone(), network.parameters())
+            for x, y in batches:
+                optimizer.zero_grad()
+                loss(network(x), y).backward()
+                optimizer.step()
+            trained.append(weights_of(network))
+        average = torch.stack(trained).mean(0)
+    return average
 
 
 @pytest.mark.parametrize("name", PROGRAMS)
 @pytest.mark.parametrize("model", WORKLOADS)
-def test_with_whole_shards_as_batches_each_program_makes_the_step_of_plain_torch(model, name):
+def test_each_program_ends_with_the_weights_of_a_plain_loop(model, name):
     pytest.importorskip(name)
-    job = Job(replace(WORKLOADS[model], nodes=3, samples=4, batch_size=4), seed=2)
-    change = weights_of(rivals.program(name).train(job, 1)) - weights_of(job.network)
-    expected = change_by_fedavg(job)
+    workload = replace(WORKLOADS[model], nodes=2, samples=7, batch_size=4)
+    if model == "resnet20":  # at its own rate, four such steps turn rounding into chaos
+        workload = replace(workload, rate=1e-4)
+    job = Job(workload, seed=2)
+    expected = by_plain_torch(job, cycles=2)
+    error = weights_of(rivals.program(name).train(job, cycles=2)) - expected
     # Rounding can flip a ReLU, which changes a few gradients by far more than rounding.
-    assert (change - expected).norm() < 0.01 * expected.norm()
+    assert error.norm() < 0.02 * (expected - weights_of(job.network)).norm()
 
 
 @pytest.mark.parametrize("name", PROGRAMS)

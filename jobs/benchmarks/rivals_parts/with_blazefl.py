@@ -21,11 +21,12 @@ class Loader(list):
 
 def train(job: Job, cycles: int) -> nn.Module:
     def loader(cid: int, **_: object) -> Loader:
-        batches = Loader(job.batches(cid))
+        batches = Loader(next(passes[cid]))
         batches.dataset = range(workload.samples)
         return batches
 
     workload = job.workload
+    passes = [job.passes(node) for node in range(workload.nodes)]
     common = {
         "model_selector": SimpleNamespace(select_model=lambda name: copy.deepcopy(job.network)),
         "model_name": "",

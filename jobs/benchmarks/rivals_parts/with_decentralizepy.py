@@ -34,7 +34,7 @@ DEADLINE_S = 600
 class Team(NamedTuple):
     """- kinds: the class of each node
     - links: the neighbours of each node but the server
-    - batches: returns one pass over the shard of a node
+    - batches: returns the next pass over the shard of a node
     - optimizer: the arguments of SGD
     - fanout: partners of a node in epidemic learning
     """
@@ -55,10 +55,16 @@ def train(job: Job, cycles: int) -> torch.nn.Module:
     nodes = job.workload.nodes
     client = functools.partial(DPSGDNodeFederated, reset_optimizer=0)
     kinds = {SERVER: FederatedParameterServer} | dict.fromkeys(range(nodes), client)
-    optimizer = {"lr": job.workload.rate, "fused": True}
-    links = [[SERVER]] * nodes
+    passes = [job.passes(node) for node in range(nodes)]
     team = Team(
-        kinds, Sharing, links, lambda: job.network, job.batches, optimizer, cycles, job.seed
+        kinds,
+        Sharing,
+        links=[[SERVER]] * nodes,
+        build=lambda: job.network,
+        batches=lambda node: next(passes[node]),
+        optimizer={"lr": job.workload.rate, "fused": True},
+        cycles=cycles,
+        seed=job.seed,
     )
     network = copy.deepcopy(job.network)
     network.load_state_dict(run(team)[0])

@@ -29,7 +29,8 @@ def train(job: Job, cycles: int) -> torch.nn.Module:
     network.metrics = lambda x, y: {}
     fused = functools.partial(torch.optim.SGD, fused=True)
     sampler = get_user_sampler("minimize_reuse", list(range(workload.nodes)))
-    users = FederatedDataset(lambda node: Dataset(job.shuffled(node)), sampler)
+    shuffles = [job.shuffles(node) for node in range(workload.nodes)]
+    users = FederatedDataset(lambda node: Dataset(next(shuffles[node])), sampler)
     with asyncio.Runner():  # pfl expects an event loop, which Python no longer makes unasked
         FederatedAveraging().run(
             NNAlgorithmParams(cycles, cycles + 1, workload.nodes, val_cohort_size=None),

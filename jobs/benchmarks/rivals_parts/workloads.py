@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+import numpy as np
 import torch
 from torch import nn
 
@@ -79,22 +80,31 @@ class Job:
         x, y = drawn(data.train_x, data.train_y, workload.nodes * workload.samples)
         self.shards = list(zip(x.split(workload.samples), y.split(workload.samples), strict=True))
         self.test = drawn(data.test_x, data.test_y, TEST_SAMPLES)
-        # With this seed, the others begin with the weights that healmpi draws.
+
+        # The others get the batches and the first weights that healmpi draws from the seed.
+        self._orders = [self._orders_of(node) for node in range(workload.nodes)]
         torch.manual_seed(streams.whole(seed, "init common"))
         if callable(workload.model):
             self.network = workload.model()
         else:
             self.network = chosen.model.build(x.shape[1:], data.classes)
 
-    def shuffled(self, node: int) -> Samples:
-        x, y = self.shards[node]
-        order = torch.randperm(len(y))
-        return x[order], y[order]
+    def _orders_of(self, node: int) -> torch.Tensor:
+        trainings = [(node, 0, cycle + 1) for cycle in range(1 + self.workload.cycles)]
+        keys = streams.keys(self.seed, "batches", trainings)
+        samples = self.workload.samples
+        return torch.from_numpy(streams.orders(keys, 0, np.full(len(keys), samples), samples))
 
-    def batches(self, node: int) -> list[Samples]:
-        """One pass over a shard. A DataLoader would be slower: it collates sample by sample."""
-        x, y = (part.split(self.workload.batch_size) for part in self.shuffled(node))
-        return list(zip(x, y, strict=True))
+    def shuffles(self, node: int) -> Iterator[Samples]:
+        """The shard of a node, in the order of each cycle."""
+        x, y = self.shards[node]
+        return ((x.index_select(0, order), y[order]) for order in self._orders[node])
+
+    def passes(self, node: int) -> Iterator[list[Samples]]:
+        """The batches of each cycle. A DataLoader would be slower: it collates sample by sample."""
+        size = self.workload.batch_size
+        for x, y in self.shuffles(node):
+            yield list(zip(x.split(size), y.split(size), strict=True))
 
 
 def loss(outputs: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
