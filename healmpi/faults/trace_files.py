@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from healmpi.faults import spot_machines
 from healmpi.files.nesting import TooDeep, parse_json
-from healmpi.files.text_tables import dialect, numbers, packed
+from healmpi.files.text_tables import dialect, limits, numbers, packed
 
 SHIPPED = {"bamboo-p3": Path(__file__).parents[1] / "data" / "bamboo-p3-trace.csv"}
 """The included traces by name, see data/README.md."""
@@ -78,10 +78,7 @@ def read(path: Path) -> tuple[Outage, ...]:
 @functools.lru_cache(maxsize=4)
 def _read(path: Path, *changes: int) -> tuple[Outage, ...]:
     """Cached, since each run of a suite needs the file. changes: they change with the file."""
-    with packed.opened(path) as stream:
-        data = stream.read(LARGEST_MB * 10**6 + 1)
-    if len(data) > LARGEST_MB * 10**6:
-        raise ValueError(f"it has more than {LARGEST_MB} MB; keep only the part that you need")
+    data = limits.read_within(path, LARGEST_MB)
     begin = data[:200].decode(json.detect_encoding(data), "ignore").lstrip()
     found = _joined(_of_json(data) if begin.startswith(("[", "{")) else _of_table(path))
     if not found:

@@ -19,6 +19,7 @@ from web3.middleware import SignAndSendRawMiddlewareBuilder
 
 from healmpi.ledger import contract
 from healmpi.ledger.blocks import Cid
+from healmpi.ledger.records import read_key_file
 from healmpi.network import urls
 from healmpi.settings import UsageError, as_text, error_text
 
@@ -88,7 +89,7 @@ class Chain:
         - address: None: create a new contract first
         """
         try:
-            account = Account.from_key(as_text(key_file.read_bytes()).strip())
+            account = Account.from_key(as_text(read_key_file(key_file)).strip())
         except OSError, ValueError:
             allowed = "expected a readable file with a private key of 64 hexadecimal digits"
             raise UsageError("--key", str(key_file), allowed) from None

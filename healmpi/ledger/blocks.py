@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any
+from typing import Any, BinaryIO
 
 import libipld
 import numpy as np
@@ -27,6 +27,9 @@ LEAF_FLOATS = 4096
 
 PARTS = 64
 """Largest number of links in an inner block."""
+
+LARGEST_BLOCK = 2**26
+"""Limit in bytes. It leaves room for the keys of a million nodes, or half as many inputs."""
 
 FLOAT32 = np.dtype("<f4")
 
@@ -184,21 +187,21 @@ def car(root: Cid, blocks: Iterable[tuple[Cid, bytes | memoryview]]) -> Iterator
             yield section(cid, data)
 
 
-def sections(data: bytes) -> Iterator[tuple[Cid, bytes, int]]:
-    """Yield CID, block and end of each complete section.
+def sections(file: BinaryIO) -> Iterator[tuple[Cid, bytes, int]]:
+    """Yield CID, block and end of each complete section, from the file's position on.
 
-    Raises Damaged if a block does not match its CID.
+    Raises Damaged if a block is too large, or does not match its CID.
     """
-    place = 0
-    while True:
-        length, start = _length_at(data, place)
-        place = start + length
-        if place > len(data):
+    while (length := _read_length(file)) is not None:
+        if length > CID_BYTES + LARGEST_BLOCK:
+            raise Damaged(f"a block has more than {LARGEST_BLOCK:,} bytes")
+        data = file.read(length)
+        if len(data) < length:
             return
-        cid, block = data[start : start + CID_BYTES], data[start + CID_BYTES : place]
-        if length < CID_BYTES or cid != cid_of(block, RAW if cid[:4] == RAW else CBOR):
+        cid, block = data[:CID_BYTES], data[CID_BYTES:]
+        if cid != cid_of(block, RAW if cid[:4] == RAW else CBOR):
             raise Damaged("a block does not match its CID")
-        yield cid, block, place
+        yield cid, block, file.tell()
 
 
 def _varint(number: int) -> bytes:
@@ -209,13 +212,13 @@ def _varint(number: int) -> bytes:
     return bytes([*found, number])
 
 
-def _length_at(data: bytes, place: int) -> tuple[int, int]:
-    """The varint at this place, and where it ends: beyond the data if it is incomplete."""
+def _read_length(file: BinaryIO) -> int | None:
+    """Read a varint; None if the file ends first."""
     number = 0
-    for count, byte in enumerate(data[place : place + 9]):
-        number |= (byte & 0x7F) << 7 * count
-        if byte < 0x80:
-            return number, place + count + 1
-        if count == 8:
-            raise Damaged("the length of a block is invalid")
-    return 0, len(data) + 1
+    for count in range(9):
+        if not (byte := file.read(1)):
+            return None
+        number |= (byte[0] & 0x7F) << 7 * count
+        if byte[0] < 0x80:
+            return number
+    raise Damaged("the length of a block is invalid")

@@ -49,8 +49,16 @@ def _opened(path: Path) -> Iterator[tuple[BinaryIO, int]]:
         raise Damaged(f"{path.name} cannot be read ({error.strerror})") from None
 
 
-def read(path: Path, start: int = 0, count: int = -1) -> bytes:
-    """Read a regular file, or a part of it. Raises Damaged."""
+def read(path: Path, largest: int = blocks.LARGEST_BLOCK) -> bytes:
+    """Read a regular file of at most so many bytes. Raises Damaged."""
+    with _opened(path) as (file, size):
+        if size > largest:
+            raise Damaged(f"{path.name} has more than {largest:,} bytes")
+        return file.read(size)
+
+
+def read_part(path: Path, start: int, count: int) -> bytes:
+    """Read a part of a regular file. Raises Damaged."""
     with _opened(path) as (file, size):
         if start >= size:
             return b""
@@ -85,9 +93,10 @@ class Log:
 
     def records(self, start: int = 0) -> Iterator[tuple[Record, int]]:
         """Yield each complete record of the file from a position on, and where it ends."""
-        start = start or len(self.header)
-        for _, data, end in blocks.sections(read(self.path, start)):
-            yield Record.read(data), start + end
+        with _opened(self.path) as (file, _):
+            file.seek(start or len(self.header))
+            for _, data, end in blocks.sections(file):
+                yield Record.read(data), end
 
     def refresh(self) -> None:
         """Read the records that another process has added."""
@@ -130,7 +139,7 @@ class Log:
             self._index_models()
         if cid not in self._places:
             raise Damaged(f"the model {blocks.text_of(cid)} of node {self.node} is missing")
-        data = read(self.models_path, self._places[cid] * self.model_bytes, self.model_bytes)
+        data = read_part(self.models_path, self._places[cid] * self.model_bytes, self.model_bytes)
         vector = np.frombuffer(data[: len(data) // 4 * 4], blocks.FLOAT32)[CID_BYTES // 4 :]
         if len(data) < self.model_bytes or blocks.name_of(vector) != cid:
             raise Damaged(f"model {self._places[cid]} of node {self.node} does not match its CID")
@@ -166,7 +175,7 @@ class Log:
     def check_lengths(self, lengths: tuple[int, int]) -> None:
         """Raise Damaged if a file is shorter than `sync` has returned."""
         for path, length in zip((self.path, self.models_path), lengths, strict=True):
-            if length and not read(path, length - 1, 1):
+            if length and not read_part(path, length - 1, 1):
                 raise Damaged(f"{path.name} is shorter than the run has written it")
 
     def cut(self, lengths: tuple[int, int] | None = None) -> None:
@@ -225,6 +234,11 @@ class LedgerFolder:
     def proof_paths(self) -> list[Path]:
         return sorted(self.path.glob("proof-*.car"))
 
+    def read_proof(self, path: Path) -> bytes:
+        """A proof has at most a model of each node and an output, with their Merkle trees."""
+        model_bytes = blocks.FLOAT32.itemsize * self.run.floats
+        return read(path, blocks.LARGEST_BLOCK + 2 * self.run.nodes * model_bytes)
+
     def store_proof(self, cid: Cid, data: bytes, finder: int) -> None:
         """Write a proof. Nodes of several ranks can write the same one. Raises OSError."""
         path = self.proof_path(cid)
@@ -239,7 +253,7 @@ class LedgerFolder:
         for log in logs:
             log.refresh()
         last = [log.last.cid if log.last else None for log in logs]
-        proofs = [next(iter(content_of(read(path)))) for path in self.proof_paths()]
+        proofs = [next(iter(content_of(self.read_proof(path)))) for path in self.proof_paths()]
         return blocks.encode({"run": self.run.cid, "logs": last, "proofs": proofs})
 
     def stored_root(self) -> tuple[Cid, list[Cid | None], list[Cid]] | None:

@@ -45,7 +45,7 @@ from healmpi.algorithms.records import same
 from healmpi.config.configuration import Config
 from healmpi.ledger import blocks, proofs
 from healmpi.ledger.blocks import Cid, Damaged
-from healmpi.ledger.folder import LedgerFolder, Log, read
+from healmpi.ledger.folder import LedgerFolder, Log
 from healmpi.ledger.proofs import Proof
 from healmpi.ledger.records import ANSWERED, AVERAGED, TRAINED, Input, Record
 from healmpi.messages import CLIENTS, MODEL, PROOF, Message, to_each
@@ -519,7 +519,8 @@ class Members:
         ):
             return
         with contextlib.suppress(Damaged):
-            data = read(self._folder.proof_path(blocks.CBOR + DIGEST.pack(*message.payload)))
+            path = self._folder.proof_path(blocks.CBOR + DIGEST.pack(*message.payload))
+            data = self._folder.read_proof(path)
             self._facts.add("ledger_fetched_bytes", len(data))
             proof = proofs.verified(self._run, data)
             self._drop(node, proof.record.node, proof.record.incarnation, proof.cid)

@@ -21,6 +21,7 @@ for different clients.
 
 from __future__ import annotations
 
+import io
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
@@ -168,11 +169,12 @@ def _vectors(
 
 def content_of(data: bytes) -> dict[Cid, bytes]:
     """The blocks of a proof, its root first. Raises Damaged."""
-    start = len(blocks.car_header(blocks.cid_of(b"")))
-    found = list(blocks.sections(data[start:]))
-    if not found or data[:start] != blocks.car_header(found[0][0]):
+    file = io.BytesIO(data)
+    header = file.read(len(blocks.car_header(blocks.cid_of(b""))))
+    found = list(blocks.sections(file))
+    if not found or header != blocks.car_header(found[0][0]):
         raise Damaged("it is not a CAR file that begins with its root")
-    if start + found[-1][2] != len(data):
+    if found[-1][2] != len(data):
         raise Damaged("its last block is incomplete")
     return {cid: block for cid, block, _ in found}
 

@@ -15,6 +15,7 @@ Both are DAG-CBOR maps. A record takes about 370 bytes plus 115 per input, and h
 
 from __future__ import annotations
 
+import errno
 import functools
 import hashlib
 import re
@@ -45,6 +46,8 @@ STEPS = TRAINED, AVERAGED, ANSWERED = "trained", "averaged", "answered"
 
 INPUT_STEP = {TRAINED: ANSWERED, AVERAGED: TRAINED, ANSWERED: AVERAGED}
 
+LARGEST_KEY_FILE = 2**16
+
 # Keys.
 
 
@@ -54,11 +57,20 @@ def key_of_seed(seed: int, node: int) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(secret)
 
 
+def read_key_file(path: Path) -> bytes:
+    """The bytes of a file or a pipe with a private key. Raises OSError."""
+    with path.open("rb") as file:
+        data = file.read(LARGEST_KEY_FILE + 1)
+    if len(data) > LARGEST_KEY_FILE:
+        raise OSError(errno.EFBIG, f"it has more than {LARGEST_KEY_FILE:,} bytes")
+    return data
+
+
 def key_of_file(folder: Path, node: int) -> Ed25519PrivateKey:
     """The key of a node from the folder `ledger.keys`. Raises UsageError."""
     path = folder / f"node-{node}.pem"
     try:
-        key = serialization.load_pem_private_key(path.read_bytes(), None)
+        key = serialization.load_pem_private_key(read_key_file(path), None)
         if isinstance(key, Ed25519PrivateKey):
             return key
         why = "is a key of another algorithm"

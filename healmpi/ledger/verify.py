@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from healmpi.ledger import blocks, proofs
 from healmpi.ledger.blocks import Cid, Damaged
-from healmpi.ledger.folder import LedgerFolder, Log, read
+from healmpi.ledger.folder import LedgerFolder, Log, read, read_part
 from healmpi.ledger.proofs import Proof
 from healmpi.ledger.records import ANSWERED, AVERAGED, TRAINED, Record
 
@@ -83,7 +83,7 @@ def _read_log(
     last: the last record of each node according to the root
     """
     end, wrong, place = len(log.header), [], 0
-    if read(log.path, 0, end) != log.header:
+    if read_part(log.path, 0, end) != log.header:
         wrong.append(f"{log.path.name} does not belong to this run")
     try:
         for record, end in log.records():  # noqa: B007 - the last end is used below
@@ -101,7 +101,7 @@ def _read_log(
     if last is not None and last[log.node] != (signed[-1].cid if signed else None):
         wrong.append(f"the log has {place} records, and does not end where the root says")
     # A run that was killed can leave an incomplete last record.
-    if last is not None and read(log.path, end, 1):
+    if last is not None and read_part(log.path, end, 1):
         wrong.append(f"{log.path.name} has further bytes after its last record")
     if wrong:
         raise Damaged(wrong[0])
@@ -113,7 +113,7 @@ def _check_models(log: Log, chain: list[Record], has_ended: bool) -> None:
     for cid in named:
         log.model(cid)
     # A model is written before its record, so a run that was killed can leave one more.
-    if read(log.models_path, (len(named) + (not has_ended)) * log.model_bytes, 1):
+    if read_part(log.models_path, (len(named) + (not has_ended)) * log.model_bytes, 1):
         raise Damaged(f"{log.models_path.name} has more than the models of its records")
 
 
@@ -121,7 +121,7 @@ def _check_proofs(folder: LedgerFolder, listed: list[Cid] | None, found: Verifie
     paths = {*folder.proof_paths(), *map(folder.proof_path, listed or ())}
     for path in sorted(paths):
         try:
-            proof = proofs.verified(folder.run, read(path))
+            proof = proofs.verified(folder.run, folder.read_proof(path))
             if path != folder.proof_path(proof.cid):
                 raise Damaged("it has the name of another proof")
             if listed is not None and proof.cid not in listed:
@@ -214,6 +214,6 @@ def exported(folder: LedgerFolder) -> tuple[Cid, Iterator[bytes]]:
                     written.add(record.model)
                     yield from blocks.tree(log.model(record.model))
         for path in folder.proof_paths():
-            yield from proofs.content_of(read(path)).items()
+            yield from proofs.content_of(folder.read_proof(path)).items()
 
     return blocks.cid_of(root), blocks.car(blocks.cid_of(root), content())

@@ -7,6 +7,7 @@ Source: FedScale (Lai et al. 2022). There a phone takes 5 ms for the forward pas
 
 from __future__ import annotations
 
+import contextlib
 import math
 from bisect import bisect_right
 from collections.abc import Sequence
@@ -14,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from healmpi import streams
-from healmpi.files.text_tables import dialect, numbers
+from healmpi.files.text_tables import dialect, limits, numbers
 from healmpi.settings import UsageError
 
 NONE, STRAGGLERS = "none", "stragglers"
@@ -84,6 +85,9 @@ class Machines:
 
 ALWAYS, MARKOV = ABSENCES = ("always", "markov")
 
+LARGEST_MB = 64
+"""Limit of a table of absences. Every rank reads it."""
+
 
 class Absences:
     """When nodes are unavailable.
@@ -132,6 +136,8 @@ def traced_absences(path: Path, nodes: int, ticks_in_s: int) -> Absences:
     """
     found: list[list[int]] = [[] for _ in range(nodes)]
     try:
+        with contextlib.suppress(OSError):  # `dialect` says why it cannot be read
+            limits.read_within(path, LARGEST_MB)
         with dialect.opened(path) as table:
             first, places = _absence_columns(table)
             for line in table.lines:

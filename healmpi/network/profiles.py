@@ -30,7 +30,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any
 
-from healmpi.files.text_tables import dialect
+from healmpi.files.text_tables import dialect, limits
 from healmpi.settings import Section, UsageError, from_table, option, read_toml
 
 SHIPPED = resources.files("healmpi") / "network" / "shipped"
@@ -40,6 +40,9 @@ NONE, UNIFORM = "none", "uniform"
 JITTERS = ("uniform", "normal", "pareto")
 
 MOST_REGIONS = 1000
+LARGEST_CSV_MB = 20
+"""That leaves 20 characters for each pair of regions."""
+
 
 RATES = ("up_mbit", "down_mbit", "device_up_mbit", "device_down_mbit")
 
@@ -223,13 +226,14 @@ def load(name: str, path: Path) -> Network:
 def _csv(path: Path) -> list[list[float]]:
     """A matrix from a CSV file without column names. Raises UsageError."""
     try:
-        if path.stat().st_size > 20 * MOST_REGIONS**2:
-            raise ValueError(f"it is too large for {MOST_REGIONS} regions")
+        limits.read_within(path, LARGEST_CSV_MB)
         with dialect.opened(path) as table:
             return [[table.number(cell) for cell in line.cells] for line in table.lines]
     except OSError as error:
         raise UsageError(
-            "latency_csv", path.name, f"expected a file that can be read ({error.strerror})"
+            "latency_csv",
+            path.name,
+            f"expected a file that can be read ({error.strerror or error})",
         ) from None
     except ValueError as error:
         raise UsageError(

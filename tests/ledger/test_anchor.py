@@ -143,12 +143,13 @@ def test_an_anchored_root_is_found_with_its_first_time(chain, folder, tmp_path):
     with LedgerFolder(tmp_path / "other.h5.ledger").log(0).path.open("ab") as file:
         file.write(blocks.section(blocks.cid_of(nested), nested))
     verify = ["verify", "--rpc", url, "--contract", address]
-    other, again, verified, no_key, no_contract, no_money = ledger(
+    other, again, verified, no_key, endless_key, no_contract, no_money = ledger(
         tmp_path,
         [*verify, "other.h5"],
         [*anchor, "key", "--contract", address],
         [*verify, honest],
         [*anchor, "none"],
+        [*anchor, "/dev/zero"],
         [*anchor, "key", "--contract", "0x" + "12" * 20],
         [*anchor, "poor"],
     )
@@ -158,6 +159,7 @@ def test_an_anchored_root_is_found_with_its_first_time(chain, folder, tmp_path):
         (other, 3, "the root is not anchored"),
         (other, 3, "is not a record"),
         (no_key, 2, "a private key of 64 hexadecimal digits"),
+        (endless_key, 2, "a private key of 64 hexadecimal digits"),
         (no_contract, 2, "no contract at that address"),
         (no_money, 1, "the request to the chain has failed"),
     ):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
+import os
 import random
 import shutil
 import sys
@@ -509,7 +510,9 @@ def test_a_dead_rank_that_is_started_again_continues_its_logs(tmp_path, request)
 
 
 def sections_of(path: Path, header: bytes) -> list[bytes]:
-    return [blocks.section(*one[:2]) for one in blocks.sections(path.read_bytes()[len(header) :])]
+    with path.open("rb") as file:
+        file.seek(len(header))
+        return [blocks.section(*one[:2]) for one in blocks.sections(file)]
 
 
 @given(st.integers(0, 11), st.data())
@@ -591,6 +594,27 @@ def test_what_the_root_does_not_cover_is_damage(honest, poisoned, tmp_path):
         file.write(folder.log(2).models_path.read_bytes()[: folder.log(2).model_bytes])
     found = verify(folder)
     assert [*found.damaged] == [1] and len(found.problems) == 2 and not found.false
+
+
+def test_files_of_a_terabyte_are_damage_and_are_not_read(honest, tmp_path):
+    folder = LedgerFolder(shutil.copytree(ledger_of(honest), tmp_path / "x"))
+    with folder.log(2).path.open("ab") as file:
+        file.write(b"\x80\x80\x80\x80\x80\x01")  # a block of 2**35 bytes begins
+    proof = folder.path / "proof-x.car"
+    proof.touch()
+    for path in (folder.log(1).path, folder.log(2).path, folder.root_path, proof):
+        os.truncate(path, 10**12)
+    found = verify(folder)
+    assert found.damaged.keys() == {1, 2}
+    assert found.damaged[1].endswith("a block does not match its CID")
+    assert found.damaged[2].endswith("a block has more than 67,108,864 bytes")
+    of_root, of_proof = found.problems
+    assert of_root.endswith("root.cbor has more than 67,108,864 bytes")
+    all_models = 12 * 4 * folder.run.floats
+    assert of_proof.endswith(f"proof-x.car has more than {2**26 + 2 * all_models:,} bytes")
+    os.truncate(folder.path / "run.cbor", 10**12)
+    with pytest.raises(Damaged, match=r"run\.cbor has more than 67,108,864 bytes"):
+        LedgerFolder(folder.path)
 
 
 def test_a_run_does_not_resume_with_a_shortened_ledger(tmp_path, capsys):
@@ -687,6 +711,7 @@ def test_keys_come_from_files_and_no_two_runs_share_records(tmp_path, capsys):
         (lambda: write_key(first, keys[0], b"secret"), "has a password"),
         (lambda: write_key(first, ec.generate_private_key(ec.SECP256R1())), "another algorithm"),
         (lambda: first.write_text("hello"), "is not a private key"),
+        (lambda: os.truncate(first, 10**12), "it has more than 65,536 bytes"),
         (first.unlink, "cannot be read"),
     ):
         write()

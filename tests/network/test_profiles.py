@@ -1,5 +1,6 @@
 """Profiles of networks place nodes in regions, are recorded, and are rejected if invalid."""
 
+import gzip
 import hashlib
 
 import pytest
@@ -9,6 +10,7 @@ from support.runs.simulate import execute
 from healmpi.network import profiles
 from healmpi.network.links import Links
 from healmpi.network.profiles import Network
+from healmpi.settings import UsageError
 
 TWELVE = [
     "run.nodes=12", "run.cycles=8", "topology.view_size=5", "elevator.hub_count=3", "data.dataset=synthetic", "data.samples=300",
@@ -72,7 +74,14 @@ def test_a_table_of_a_million_nodes_is_rejected_before_it_is_read(tmp_path):
         "x.h5",
         cwd=tmp_path,
     )
-    assert done.code == 2 and "it is too large for 1000 regions" in " ".join(done.err.split())
+    assert done.code == 2 and "it has more than 20 MB" in " ".join(done.err.split())
+
+
+def test_the_size_of_a_table_of_latencies_counts_after_decompression(tmp_path):
+    (tmp_path / "net.toml").write_text('regions = ["a"]\nlatency_csv = "ms.csv.gz"')
+    (tmp_path / "ms.csv.gz").write_bytes(gzip.compress(b"1\n" * (10**7 + 1), compresslevel=1))
+    with pytest.raises(UsageError, match=r"latency_csv = 'ms.csv.gz' .* more than 20 MB"):
+        profiles.load("net.toml", tmp_path / "net.toml")
 
 
 def test_the_content_of_a_custom_profile_is_recorded(tmp_path):
