@@ -146,14 +146,11 @@ def traced_absences(path: Path, nodes: int, ticks_in_s: int) -> Absences:
                 try:
                     node, begin, end = (table.number(line.cells[at]) for at in places)
                 except (ValueError, IndexError) as error:
-                    raise ValueError(
-                        f"line {line.number}: it must have three numbers ({error})"
-                    ) from None
-                times = found[int(node)] if node in range(nodes) else None
-                if (
-                    times is None
-                    or not (times[-1:] or [0])[0] <= begin * ticks_in_s < end * ticks_in_s < 2**62
-                ):
+                    why = f"it must have three numbers ({error})"
+                    raise ValueError(f"line {line.number}: {why}") from None
+                times = found[int(node)] if 0 <= node < nodes and node.is_integer() else None
+                earliest = times[-1] if times else 0
+                if times is None or not earliest <= begin * ticks_in_s < end * ticks_in_s < 2**62:
                     raise ValueError(
                         f"line {line.number}: the node id must be less than {nodes}, and its "
                         "absences must be in ascending order without overlaps"

@@ -47,3 +47,10 @@ def test_a_huge_table_of_absences_is_refused_before_it_is_read(tmp_path):
         file.truncate(10**12)
     with pytest.raises(UsageError, match=r"compute.availability = .* more than 64 MB"):
         traced_absences(tmp_path / "away.csv", 4, 10**6)
+
+
+@pytest.mark.parametrize("node", ["-1", "0.5", "4", "nan", "inf"])
+def test_an_absence_needs_the_id_of_a_node(node, tmp_path):
+    (tmp_path / "away.csv").write_text(f"node,from,to\n3.0,1,2\n{node},3,4\n")
+    with pytest.raises(UsageError, match=r"line 3: "):
+        traced_absences(tmp_path / "away.csv", 4, 10**6)
