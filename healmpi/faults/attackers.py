@@ -186,7 +186,6 @@ class Attackers:
         return attacks, [tuple(one) for one in self._informed], traces
 
     def restore(self, state: Any) -> None:
-        """Restore what `state` returned."""
         attacks, informed, traces = state
         self._behaviours = {}
         for node, (name, group, own) in attacks.items():

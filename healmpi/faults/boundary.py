@@ -149,7 +149,6 @@ class Traffic:
                     self.appended_ids[row // self._width] += appended_ids(action)
 
     def accepted(self, node: int, messages: Sequence[Message]) -> None:
-        """Count messages that a node received."""
         into, size, row = self._into, self._bytes_in, self._row[node]
         for message in messages:
             place, payload = row + message.kind, message.payload
@@ -218,9 +217,8 @@ class Traffic:
 
         Raises Misuse if a message was sent whose kind is not one of the run's.
         """
-        foreign = set(np.flatnonzero(self._tables["messages_out"].any(axis=0)).tolist()) - set(
-            self._kinds
-        )
+        sent = np.flatnonzero(self._tables["messages_out"].any(axis=0))
+        foreign = set(sent.tolist()) - set(self._kinds)
         if foreign:
             raise Misuse(
                 f"messages of kind {numbered(min(foreign))} were sent, but that kind is not "

@@ -18,7 +18,6 @@ from typing import Any
 
 from healmpi import streams
 from healmpi.faults.kinds import FAULTS, NO_END, SHORTEST, Bursts, Churn, Crash
-from healmpi.settings import UsageError
 
 FIELDS = ("at_s", "until_s", "every_s")
 
@@ -61,27 +60,26 @@ def check(event: Any) -> None:
     """Raise UsageError if the seconds of an entry make no sense."""
     if not is_timed(event):
         return
-
-    def refuse(name: str, allowed: str) -> None:
-        raise UsageError(f"faults.plan.{name}", getattr(event, name), allowed)
-
     for name, default in (("cycle", 1), ("last_cycle", 0)):
         if getattr(event, name) != default:
-            refuse(name, "an entry is placed either in cycles or in seconds; use at_s and until_s")
+            allowed = "an entry is placed either in cycles or in seconds; use at_s and until_s"
+            raise event.refusal(name, allowed)
     if event.until_s and event.until_s <= event.at_s:
-        refuse("until_s", f"expected 0 (the end of the run), or more than at_s ({event.at_s:g})")
+        allowed = f"expected 0 (the end of the run), or more than at_s ({event.at_s:g})"
+        raise event.refusal("until_s", allowed)
     if 0 < event.every_s < SHORTEST:
-        refuse("every_s", f"expected 0 (once), or at least {SHORTEST}")
+        raise event.refusal("every_s", f"expected 0 (once), or at least {SHORTEST}")
     if event.every_s and event.mtbf_s:
-        refuse("every_s", "expected 0 with mtbf_s, which repeats the crash at random moments")
+        allowed = "expected 0 with mtbf_s, which repeats the crash at random moments"
+        raise event.refusal("every_s", allowed)
     if not FAULTS[event.kind].lasts:
         if event.until_s and not (event.every_s or event.mtbf_s):
             how = "every_s" if event.kind == Churn.name else "every_s or mtbf_s"
             what = "a crash" if event.kind == Crash.name else event.kind
-            refuse("until_s", f"{what} happens at one moment; to repeat it, set {how}")
+            raise event.refusal("until_s", f"{what} happens at one moment; to repeat it, set {how}")
     elif event.every_s and not 0 < event.until_s - event.at_s < event.every_s:
         allowed = "expected the second at which the fault first ends, before it begins again at"
-        refuse("until_s", f"{allowed} {event.at_s + event.every_s:g} (at_s + every_s)")
+        raise event.refusal("until_s", f"{allowed} {event.at_s + event.every_s:g} (at_s + every_s)")
 
 
 def cycle_of(moment_s: float, cycle_s: float) -> int:

@@ -23,7 +23,7 @@ from healmpi.faults.behaviours.behaviour import (
     OPTIONS,
 )
 from healmpi.faults.boundary import POINTS, START
-from healmpi.settings import Section, UsageError, option
+from healmpi.settings import Section, UsageError, option, plural
 
 NO_END = 2**31 - 1
 """Last cycle of a fault that lasts until the end of the run."""
@@ -70,8 +70,6 @@ class Injector(Protocol):
 
 
 class EventFields(Section):
-    """Base class for fields of an entry of the plan."""
-
     title: ClassVar[str] = "faults.plan"
 
 
@@ -242,8 +240,6 @@ class Crash(FaultKind):
 
     @dataclass(frozen=True, slots=True)
     class Event(EventFields):
-        """The fields of a crash besides the common ones."""
-
         point: str = option(START, "Point of the cycle at which a crash happens.", choices=POINTS)
         mtbf_s: float = option(0.0, MTBF_TEXT, low=0.0, high=1e9)
         restart_after: int = option(0, RESTART_TEXT, low=0, high=NO_END)
@@ -252,8 +248,6 @@ class Crash(FaultKind):
 
     @dataclass(frozen=True, slots=True)
     class Short(ShortFields):
-        """A crash from the command line."""
-
         crash_cycle: int = option(10, "Cycle of the crash.", low=1)
         crash_fraction: float = option(
             0.0, "Share of the live nodes that crash.", low=0.0, high=1.0
@@ -289,7 +283,7 @@ class Crash(FaultKind):
     def short(section: Any) -> list[dict[str, Any]]:
         if section.crash_dose and section.crash_hubs == ANY:
             allowed = "expected 0 unless faults.crash_hubs is 'one' or 'all'"
-            raise UsageError("faults.crash_dose", section.crash_dose, allowed)
+            raise section.refusal("crash_dose", allowed)
         restart = {name: getattr(section, f"crash_{name}") for name in _RESTART_FIELDS}
         _check_restart("faults.crash_", *restart.values())
         common = restart | {
@@ -344,7 +338,7 @@ def _check_restart(prefix: str, cycles: int, after_s: float, source: str) -> Non
 def _restart_wording(event: Any) -> str:
     if not Crash.restarts(event):
         return ""
-    cycles = f"{event.restart_after} cycle{'s' * (event.restart_after > 1)}"
+    cycles = plural(event.restart_after, "cycle")
     after = cycles if event.restart_after else f"{event.restart_after_s:g} s"
     return f"restart after {after}{' by asking' * (event.restart_from == ASK)}"
 
@@ -374,8 +368,6 @@ class Churn(FaultKind):
 
     @dataclass(frozen=True, slots=True)
     class Short(ShortFields):
-        """Churn from the command line, and the ids and models of newcomers."""
-
         churn_fraction: float = option(
             0.0,
             "Share of the live nodes that are replaced in each cycle of churn.",
@@ -441,8 +433,6 @@ class Loss(FaultKind):
 
     @dataclass(frozen=True, slots=True)
     class Short(ShortFields):
-        """Loss from the command line."""
-
         loss_fraction: float = option(
             0.0, "Share of the messages between nodes that are lost.", low=0.0, high=1.0
         )
@@ -452,12 +442,9 @@ class Loss(FaultKind):
     @staticmethod
     def check(event: Any) -> None:
         if event.fraction <= 0 or target_count(event) != 1 or event.spare_hubs or event.dose:
-            raise UsageError(
-                "faults.plan",
-                described(event),
-                "message loss has no victims; set only fraction (the share of lost messages), to "
-                "a value above 0",
-            )
+            cure = "set only fraction (the share of lost messages), to a value above 0"
+            allowed = f"message loss has no victims; {cure}"
+            raise UsageError("faults.plan", described(event), allowed)
 
     @staticmethod
     def short(section: Any) -> list[dict[str, Any]]:
@@ -490,8 +477,6 @@ class Partition(FaultKind):
 
     @dataclass(frozen=True, slots=True)
     class Event(Lasting):
-        """How the network is partitioned."""
-
         cut: str = option(
             HALVES,
             "Kind of partition: 'halves'; 'bridge', one node reaches both halves; 'region',"
@@ -502,8 +487,6 @@ class Partition(FaultKind):
 
     @dataclass(frozen=True, slots=True)
     class Short(ShortFields):
-        """A partition from the command line."""
-
         partition_cut: str = option(
             "",
             "Network partition: 'halves', two halves; 'bridge', the same with one node that"
@@ -516,17 +499,11 @@ class Partition(FaultKind):
     @staticmethod
     def check(event: Any) -> None:
         if target_count(event) or event.spare_hubs or event.dose:
-            raise UsageError(
-                "faults.plan",
-                described(event),
-                "a partition has no victims; set only kind, cut, region, and its cycles or seconds",
-            )
+            cure = "set only kind, cut, region, and its cycles or seconds"
+            raise UsageError("faults.plan", described(event), f"a partition has no victims; {cure}")
         if (event.cut == REGION) != bool(event.region):
-            raise UsageError(
-                "faults.plan.region",
-                event.region,
-                f"expected the name of a region if cut is {REGION!r}, otherwise empty",
-            )
+            allowed = f"expected the name of a region if cut is {REGION!r}, otherwise empty"
+            raise event.refusal("region", allowed)
 
     @staticmethod
     def short(section: Any) -> list[dict[str, Any]]:
@@ -580,8 +557,6 @@ class Byzantine(FaultKind):
 
     @dataclass(frozen=True, slots=True)
     class Event(Lasting):
-        """How Byzantine nodes attack."""
-
         behaviour: str = option(
             "collude",
             f"Behaviour of the Byzantine nodes: {', '.join(map(repr, BEHAVIOURS))}; or several "
@@ -594,8 +569,6 @@ class Byzantine(FaultKind):
 
     @dataclass(frozen=True, slots=True)
     class Short(ShortFields):
-        """Byzantine nodes from the command line."""
-
         byzantine_fraction: float = option(
             0.0, "Share of the live nodes that are Byzantine.", low=0.0, high=1.0
         )
@@ -619,24 +592,18 @@ class Byzantine(FaultKind):
         behaviours.check("faults.plan.behaviour", event.behaviour)
         # Reject options that the behaviour does not use.
         used = {name for kind in behaviours.kinds_of(event.behaviour) for name in kind.options}
-        for name, value in described(event).items():
+        for name in described(event):
             if name in OPTIONS and name not in used:
                 others = ", ".join(one for one, kind in BEHAVIOURS.items() if name in kind.options)
-                raise UsageError(
-                    f"faults.plan.{name}",
-                    value,
-                    f"it does not apply to behaviour = {event.behaviour!r}, only to {others}",
-                )
+                allowed = f"it does not apply to behaviour = {event.behaviour!r}, only to {others}"
+                raise event.refusal(name, allowed)
 
     @staticmethod
     def check_rule(event: Any, rule: Any) -> None:
         for kind in behaviours.kinds_of(event.behaviour):
             if needed := kind.refusal(rule):
-                raise UsageError(
-                    "faults.plan.behaviour",
-                    event.behaviour,
-                    f"this behaviour needs {needed}; choose another behaviour or rule",
-                )
+                allowed = f"this behaviour needs {needed}; choose another behaviour or rule"
+                raise event.refusal("behaviour", allowed)
 
     @staticmethod
     def needs(event: Any) -> Sequence[tuple[str, str]]:
@@ -677,8 +644,6 @@ class Trace(FaultKind):
 
     @dataclass(frozen=True, slots=True)
     class Event(Lasting):
-        """The trace, and the part of it that is used."""
-
         file: str = option(
             "",
             "Trace of failures and repairs: a table with the columns node, start and end, a JSON "
@@ -705,7 +670,7 @@ class Trace(FaultKind):
     def check(event: Any) -> None:
         _check_outages(event)
         if not event.file:
-            raise UsageError("faults.plan.file", "", "expected the file of a trace")
+            raise event.refusal("file", "expected the file of a trace")
         if event.window and (len(event.window) != 2 or event.window[0] >= event.window[1]):
             allowed = "expected two times of the trace, the earlier one first, such as [100, 130]"
             raise UsageError("faults.plan.window", list(event.window), allowed)
@@ -768,10 +733,10 @@ class Bursts(FaultKind):
             raise UsageError("faults.plan", described(event), allowed)
         if event.mtbf_cycles and (event.at_s or event.until_s):
             allowed = "expected 0 with at_s or until_s; set mtbf_s instead"
-            raise UsageError("faults.plan.mtbf_cycles", event.mtbf_cycles, allowed)
+            raise event.refusal("mtbf_cycles", allowed)
         name = "mtbf_s" if event.mtbf_s else "mtbf_cycles"
         if getattr(event, name) < SHORTEST:
-            raise UsageError(f"faults.plan.{name}", getattr(event, name), f"at least {SHORTEST}")
+            raise event.refusal(name, f"at least {SHORTEST}")
 
     @staticmethod
     def where(event: Any) -> str:
@@ -788,10 +753,10 @@ OUTAGES = (Trace.name, Bursts.name)
 
 
 def _check_outages(event: Any) -> None:
-    for name, value in described(event).items():
+    for name in described(event):
         if name in ("fraction", "nodes", "hubs", "dose", "best_connected", "spare_hubs", "every_s"):
             allowed = f"kind = {event.kind!r} chooses its own victims and moments"
-            raise UsageError(f"faults.plan.{name}", value, allowed)
+            raise event.refusal(name, allowed)
 
 
 def _asking(event: Any) -> str:
@@ -828,9 +793,6 @@ def interval(section: Any, kind: str, endless: bool = False) -> dict[str, Any]:
     """
     first, last = getattr(section, f"{kind}_first_cycle"), getattr(section, f"{kind}_last_cycle")
     if last < first and (last or not endless):
-        raise UsageError(
-            f"faults.{kind}_last_cycle",
-            last,
-            f"expected {'0 or ' if endless else ''}at least faults.{kind}_first_cycle ({first})",
-        )
+        least = f"at least faults.{kind}_first_cycle ({first})"
+        raise section.refusal(f"{kind}_last_cycle", f"expected {'0 or ' if endless else ''}{least}")
     return {"cycle": first, "last_cycle": last or NO_END}

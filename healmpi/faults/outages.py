@@ -33,7 +33,6 @@ from healmpi.faults import entries_in_seconds, trace_files
 from healmpi.faults.kinds import NO_END, Trace
 from healmpi.faults.trace_files import Outage
 from healmpi.plugins.finding import Source, file_source
-from healmpi.settings import UsageError
 
 NEVER = 1e12
 """A repair after this time is never reached."""
@@ -75,11 +74,11 @@ def in_window(event: Any, path_of: PathOf) -> tuple[list[Outage], list[str]]:
     try:
         every = trace_files.read(_file_of(event, path_of))
     except ValueError as error:
-        raise UsageError("faults.plan.file", event.file, str(error)) from None
+        raise event.refusal("file", str(error)) from None
     machines = sorted({one.machine for one in every})
     if 0 < event.machines < len(machines):
         allowed = f"expected 0, or at least the {len(machines)} machines that the trace names"
-        raise UsageError("faults.plan.machines", event.machines, allowed)
+        raise event.refusal("machines", allowed)
     whole = every[0].start, max(one.end if one.end < math.inf else one.start for one in every)
     begin, end = event.window or whole
     first, last = span(event)
@@ -98,7 +97,7 @@ def in_window(event: Any, path_of: PathOf) -> tuple[list[Outage], list[str]]:
         allowed = (
             f"no machine is down then; the trace lasts from {whole[0]:.12g} to {whole[1]:.12g}"
         )
-        raise UsageError("faults.plan.window", list(event.window), allowed)
+        raise event.refusal("window", allowed, list(event.window))
     return found, machines
 
 

@@ -45,7 +45,7 @@ from healmpi.faults.kinds import (
     target_count,
 )
 from healmpi.faults.outages import Outages, PathOf
-from healmpi.settings import Section, UsageError, assemble, field_names, option
+from healmpi.settings import Section, UsageError, assemble, field_names, option, plural
 
 ANY_NUMBER = 2**31
 """The number of nodes to pass to `check` if the plan hits nobody: any node id is then accepted."""
@@ -65,32 +65,23 @@ def fields_of_kind(kind: str) -> set[str]:
 def _check_event(event: Any) -> None:
     Section.__post_init__(event)
     if event.kind not in FAULTS:
-        raise UsageError(
-            "faults.plan.kind", event.kind, "expected one of " + ", ".join(map(repr, FAULTS))
-        )
+        raise event.refusal("kind", "expected one of " + ", ".join(map(repr, FAULTS)))
     kind = FAULTS[event.kind]
     # Reject fields of other kinds: they would have no effect.
     own = fields_of_kind(event.kind)
-    for name, value in described(event).items():
+    for name in described(event):
         if name not in own:
             others = ", ".join(
                 other for other, one in FAULTS.items() if name in field_names(one.Event)
             )
-            raise UsageError(
-                f"faults.plan.{name}",
-                value,
-                f"it does not apply to kind = {event.kind!r}, only to {others}",
-            )
+            allowed = f"it does not apply to kind = {event.kind!r}, only to {others}"
+            raise event.refusal(name, allowed)
     if kind.hits_nodes:
         _check_victims(event)
     kind.check(event)
     entries_in_seconds.check(event)
     if event.last_cycle and event.last_cycle < event.cycle:
-        raise UsageError(
-            "faults.plan.last_cycle",
-            event.last_cycle,
-            f"it must not be before the first cycle ({event.cycle})",
-        )
+        raise event.refusal("last_cycle", f"it must not be before the first cycle ({event.cycle})")
 
 
 def _check_victims(event: Any) -> None:
@@ -99,19 +90,12 @@ def _check_victims(event: Any) -> None:
     A crash at random moments (`mtbf_s`) need not choose: its victim is then a random node.
     """
     if target_count(event) != 1 and not (event.mtbf_s and target_count(event) == 0):
-        raise UsageError(
-            "faults.plan",
-            described(event),
-            "select the victims with exactly one of fraction, nodes, hubs and best_connected",
-        )
+        allowed = "select the victims with exactly one of fraction, nodes, hubs and best_connected"
+        raise UsageError("faults.plan", described(event), allowed)
     if event.spare_hubs and event.hubs != ANY:
-        raise UsageError(
-            "faults.plan.spare_hubs", True, "expected false if `hubs` is 'one' or 'all'"
-        )
+        raise event.refusal("spare_hubs", "expected false if `hubs` is 'one' or 'all'")
     if event.dose and event.hubs == ANY:
-        raise UsageError(
-            "faults.plan.dose", event.dose, "expected 0 unless `hubs` is 'one' or 'all'"
-        )
+        raise event.refusal("dose", "expected 0 unless `hubs` is 'one' or 'all'")
 
 
 FaultEvent: Any = assemble(
@@ -244,9 +228,8 @@ def check(section: Any, nodes: int, rule: Any, cycles: int, regions: Sequence[st
             raise UsageError(f"{where}region", event.region, allowed)
         for name in ("best_connected", "dose"):
             if getattr(event, name) > nodes:
-                raise UsageError(
-                    f"{where}{name}", getattr(event, name), f"expected at most run.nodes ({nodes})"
-                )
+                allowed = f"expected at most run.nodes ({nodes})"
+                raise UsageError(f"{where}{name}", getattr(event, name), allowed)
         if event.cycle > cycles:
             allowed = f"expected at most run.cycles ({cycles})"
             raise UsageError(*as_given(section, where, event, "cycle"), allowed)
@@ -256,11 +239,11 @@ def check_without_time(section: Any, why: str) -> None:
     """Raise UsageError if the plan needs seconds. why: the end of the sentence 'expected 0'."""
     for name in ("cycle_s", "crash_mtbf_s", "crash_restart_after_s"):
         if getattr(section, name):
-            raise UsageError(f"faults.{name}", getattr(section, name), f"expected 0{why}")
+            raise section.refusal(name, f"expected 0{why}")
     for event in section.plan:
         for name in ("mtbf_s", "restart_after_s", *entries_in_seconds.FIELDS):
             if getattr(event, name):
-                raise UsageError(f"faults.plan.{name}", getattr(event, name), f"expected 0{why}")
+                raise event.refusal(name, f"expected 0{why}")
 
 
 def check_needs(section: Any, sections: Mapping[str, Any]) -> None:
@@ -272,12 +255,9 @@ def check_needs(section: Any, sections: Mapping[str, Any]) -> None:
         for title, name in FAULTS[event.kind].needs(event):
             title = title or next(one for one, other in sections.items() if hasattr(other, name))
             if not getattr(sections[title], name):
-                raise UsageError(
-                    f"{title}.{name}",
-                    getattr(sections[title], name),
-                    f"the fault {wording(event)!r} needs this option; set it to true or to a "
-                    "value above 0",
-                )
+                cure = "set it to true or to a value above 0"
+                allowed = f"the fault {wording(event)!r} needs this option; {cure}"
+                raise UsageError(f"{title}.{name}", getattr(sections[title], name), allowed)
 
 
 def poisonings(events: Sequence[Any]) -> set[str]:
@@ -292,20 +272,16 @@ def poisonings(events: Sequence[Any]) -> set[str]:
 def whom(event: Any) -> str:
     """Return which nodes, or what share of them, an entry hits."""
     if event.nodes:
-        return f"node {event.nodes[0]}" if len(event.nodes) == 1 else _nodes(len(event.nodes))
+        return f"node {event.nodes[0]}" if len(event.nodes) == 1 else f"{len(event.nodes)} nodes"
     if event.best_connected:
         count = f"{event.best_connected} " if event.best_connected > 1 else ""
         return f"{count}best connected"
     if event.hubs != ANY:
         hubs = "all hubs" if event.hubs == ALL else "one hub"
-        return f"{_nodes(event.dose)} with {hubs}" if event.dose else hubs
+        return f"{plural(event.dose, 'node')} with {hubs}" if event.dose else hubs
     if event.fraction:
         return f"{100 * event.fraction:.3g}%"
     return "one node" if event.mtbf_s and event.kind not in OUTAGES else ""
-
-
-def _nodes(count: int) -> str:
-    return f"{count} node{'s' if count > 1 else ''}"
 
 
 def when(event: Any) -> str:
@@ -478,7 +454,8 @@ def remarks(cycle: int, due: Sequence[tuple[Any, list[int]]]) -> list[tuple[str,
         if not FAULTS[event.kind].hits_nodes:
             begun += [(event.kind, wording(event))] if event.cycle == cycle else []
         elif not count or event.dose not in (0, count):
-            missed.append(("none", f"{wording(event)}: hit {_nodes(count) if count else 'nobody'}"))
+            hit = plural(count, "node") if count else "nobody"
+            missed.append(("none", f"{wording(event)}: hit {hit}"))
     return missed + begun
 
 
@@ -520,9 +497,8 @@ def _pick(
     if event.nodes:
         return [node for node in dict.fromkeys(event.nodes) if node in free]
     if event.best_connected:
-        return sorted(free, key=lambda node: (-surroundings.degrees.get(node, 0), node))[
-            : event.best_connected
-        ]
+        ranked = sorted(free, key=lambda node: (-surroundings.degrees.get(node, 0), node))
+        return ranked[: event.best_connected]
     if event.hubs != ANY:
         return _pick_hubs(event, free, surroundings.hubs, rng)
     return rng.sample(free, min(len(free), count))

@@ -395,12 +395,10 @@ class Links:
     # Checkpoints.
 
     def state(self) -> Any:
-        """The state for a checkpoint."""
         unsent = {node: list(queue) for node, queue in self._unsent.items() if queue}
         return self._rngs, self._bad, self._free, unsent
 
     def restore(self, state: Any) -> None:
-        """Restore what `state` returned."""
         self._rngs, self._bad, self._free, unsent = state
         self._unsent = defaultdict(deque, {node: deque(queue) for node, queue in unsent.items()})
 

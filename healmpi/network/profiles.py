@@ -22,6 +22,7 @@ The names are those of netem, and matrices are symmetric. Shipped profiles are i
 
 from __future__ import annotations
 
+import itertools
 import math
 from collections import Counter
 from collections.abc import Collection
@@ -46,6 +47,11 @@ LARGEST_CSV_MB = 20
 
 RATES = ("up_mbit", "down_mbit", "device_up_mbit", "device_down_mbit")
 
+EXCLUSIVE_RATES = (
+    *(("rate_mbit", name) for name in RATES),
+    ("device_up_mbit", "up_mbit"),
+    ("device_down_mbit", "down_mbit"),
+)
 LEAST_MBIT = 1e-6
 
 Matrix = tuple[tuple[float, ...], ...]
@@ -106,37 +112,24 @@ class Network(Section):
         for name in ("device_up_mbit", "device_down_mbit"):
             three = getattr(self, name)
             if three and (len(three) != 3 or list(three) != sorted(three)):
-                raise self.refusal(
-                    name, "expected three ascending numbers: minimum, median, maximum"
-                )
-        for name, others in {
-            "rate_mbit": RATES,
-            "device_up_mbit": ("up_mbit",),
-            "device_down_mbit": ("down_mbit",),
-        }.items():
-            second = next((other for other in others if getattr(self, other)), None)
-            if getattr(self, name) and second:
-                raise UsageError(
-                    name,
-                    f"together with {second}",
-                    "expected only one of the two, since a link has one rate",
-                )
+                allowed = "expected three ascending numbers: minimum, median, maximum"
+                raise self.refusal(name, allowed)
+        for name, other in EXCLUSIVE_RATES:
+            if getattr(self, name) and getattr(self, other):
+                allowed = "expected only one of the two, since a link has one rate"
+                raise UsageError(name, f"together with {other}", allowed)
         if self.gemodel and len(self.gemodel) != 4:
             raise self.refusal("gemodel", "expected four numbers: p, r, 1-h, 1-k")
 
     def _check_regions(self) -> None:
         count = len(self.regions)
         if not 1 <= count <= MOST_REGIONS or len(set(self.regions)) < count:
-            raise UsageError(
-                "regions", f"{count} names", f"expected 1 to {MOST_REGIONS} different names"
-            )
+            allowed = f"expected 1 to {MOST_REGIONS} different names"
+            raise UsageError("regions", f"{count} names", allowed)
         for name in ("shares", "up_mbit", "down_mbit"):
             if len(getattr(self, name)) not in (0, count):
-                raise UsageError(
-                    name,
-                    f"{len(getattr(self, name))} numbers",
-                    f"expected one number for each of the {count} regions",
-                )
+                allowed = f"expected one number for each of the {count} regions"
+                raise UsageError(name, f"{len(getattr(self, name))} numbers", allowed)
         if self.shares and not sum(self.shares) > 0:
             raise self.refusal("shares", "expected at least one share above 0")
 
@@ -145,22 +138,18 @@ class Network(Section):
         if not matrix and name != "latency_ms":
             return
         if len(matrix) != count or any(len(row) != count for row in matrix):
-            raise UsageError(
-                name,
-                f"{len(matrix)} rows",
-                f"expected a square matrix with a row for each of the {count} regions",
-            )
+            allowed = f"expected a square matrix with a row for each of the {count} regions"
+            raise UsageError(name, f"{len(matrix)} rows", allowed)
         for one, row in enumerate(matrix):
             for other, value in enumerate(row):
                 where = f"{name} from {self.regions[one]} to {self.regions[other]}"
                 if not least <= value <= 1e9:
                     raise UsageError(where, value, f"at least {least:g} and at most 1e9")
                 if value != matrix[other][one]:
-                    raise UsageError(
-                        where,
-                        value,
-                        f"expected the same as in the other direction ({matrix[other][one]:g})",
+                    allowed = (
+                        f"expected the same as in the other direction ({matrix[other][one]:g})"
                     )
+                    raise UsageError(where, value, allowed)
 
     def placed(self, nodes: int) -> list[int]:
         """The region of each node.
@@ -169,10 +158,8 @@ class Network(Section):
         several regions.
         """
         shares = self.shares or (1.0,) * len(self.regions)
-        total, ends, sum_so_far = sum(shares), [], 0.0
-        for share in shares:
-            sum_so_far += share
-            ends.append(round(nodes * sum_so_far / total))
+        total = sum(shares)
+        ends = (round(nodes * so_far / total) for so_far in itertools.accumulate(shares))
         found: list[int] = []
         for region, end in enumerate(ends):
             found += [region] * (end - len(found))
@@ -211,16 +198,14 @@ def load(name: str, path: Path) -> Network:
     try:
         if table.get("latency_csv"):
             if "latency_ms" in table:
-                raise UsageError(
-                    "latency_csv", "together with latency_ms", "expected only one of the two"
-                )
+                allowed = "expected only one of the two"
+                raise UsageError("latency_csv", "together with latency_ms", allowed)
             table["latency_ms"] = _csv(place.parent / str(table["latency_csv"]))
         return from_table(Network, table, "")
     except UsageError as error:
         field, value, allowed = error.args
-        raise UsageError(
-            f"network.profile {name}: {field}", value, allowed.replace("title_text", "title")
-        ) from None
+        allowed = allowed.replace("title_text", "title")
+        raise UsageError(f"network.profile {name}: {field}", value, allowed) from None
 
 
 def _csv(path: Path) -> list[list[float]]:
@@ -230,15 +215,10 @@ def _csv(path: Path) -> list[list[float]]:
         with dialect.opened(path) as table:
             return [[table.number(cell) for cell in line.cells] for line in table.lines]
     except OSError as error:
-        raise UsageError(
-            "latency_csv",
-            path.name,
-            f"expected a file that can be read ({error.strerror or error})",
-        ) from None
+        allowed = f"expected a file that can be read ({error.strerror or error})"
     except ValueError as error:
-        raise UsageError(
-            "latency_csv", path.name, f"expected only numbers, separated by commas ({error})"
-        ) from None
+        allowed = f"expected only numbers, separated by commas ({error})"
+    raise UsageError("latency_csv", path.name, allowed)
 
 
 def chosen(section: Any, path: Path) -> Network | None:

@@ -30,11 +30,8 @@ def check(field: str, name: str) -> None:
     """Raise UsageError if there is no such behaviour. field: the field of the configuration."""
     parts = name.split(AND)
     if len(set(parts)) < len(parts) or not set(parts) <= BEHAVIOURS.keys():
-        raise UsageError(
-            field,
-            name,
-            f"expected one of {', '.join(map(repr, BEHAVIOURS))}, or several joined by {AND!r}",
-        )
+        known = ", ".join(map(repr, BEHAVIOURS))
+        raise UsageError(field, name, f"expected one of {known}, or several joined by {AND!r}")
 
 
 def alters_views(name: str) -> bool:

@@ -185,11 +185,8 @@ class Heavy(Behaviour):
             )
             self.committed = epoch, weights
             return action._replace(payload=members + weights)
-        return (
-            action._replace(number=HUGE)
-            if action.number > 0 and (kind.weighs or action.kind == MODEL)
-            else action
-        )
+        has_weight = action.number > 0 and (kind.weighs or action.kind == MODEL)
+        return action._replace(number=HUGE) if has_weight else action
 
 
 class Everywhere(Behaviour):
@@ -202,12 +199,8 @@ class Everywhere(Behaviour):
         found = super().__call__(actions)
         votes = [one for one in found if type(one) is Message and one.kind == MODEL]
         reached = {self.node, *(vote.target for vote in votes)}
-        return (
-            found
-            + [votes[0]._replace(target=hub) for hub in sorted(self.hubs()) if hub not in reached]
-            if votes
-            else found
-        )
+        others = sorted(hub for hub in self.hubs() if hub not in reached) if votes else ()
+        return found + [votes[0]._replace(target=hub) for hub in others]
 
 
 class Split(Behaviour):
@@ -237,11 +230,6 @@ class Split(Behaviour):
         read = numbered(commit.kind).commitment
         assert read is not None
         _, members, weights, *_ = read(commit)
-        rest = [
-            (member, weight)
-            for member, weight in zip(members, weights, strict=True)
-            if member != left_out
-        ]
-        return commit._replace(
-            payload=(*(member for member, _ in rest), *(weight for _, weight in rest))
-        )
+        rest = dict(zip(members, weights, strict=True))
+        rest.pop(left_out, None)
+        return commit._replace(payload=(*rest, *rest.values()))

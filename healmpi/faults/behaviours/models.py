@@ -70,11 +70,8 @@ class Trace(Stateful):
             if self.sent is not None and origin is not None and len(vector) > len(origin):
                 # The vectors behind the model can differ from target to target.
                 same = same or np.array_equal(self.sent[0][: len(origin)], vector[: len(origin)])
-            self.sent = (
-                vector,
-                origin,
-                (*(self.sent[2] if same and self.sent else ()), action.target),
-            )
+            earlier_targets = self.sent[2] if same and self.sent else ()
+            self.sent = vector, origin, (*earlier_targets, action.target)
 
     def origin(self, vector: np.ndarray) -> np.ndarray | None:
         """Return the model with which the training of `vector` began; None: none has been seen.
@@ -127,11 +124,8 @@ class Knowledge:
         byzantine = group.knowledge != OMNISCIENT
         self.sent = sent
         self.nodes = tuple(node for node in sorted(sent) if sent[node].byzantine == byzantine)
-        self.models = (
-            np.stack([sent[node].altered for node in self.nodes])
-            if self.nodes
-            else np.zeros((0, 0), np.float32)
-        )
+        models = [sent[node].altered for node in self.nodes]
+        self.models = np.stack(models) if models else np.zeros((0, 0), np.float32)
 
     @cached_property
     def mean(self) -> np.ndarray:
@@ -176,12 +170,8 @@ class ModelAttack(Behaviour):
 
     @classmethod
     def refusal(cls, rule: Any) -> str:
-        kinds = [
-            one
-            for one in rule.kinds
-            if one.carries_model and not one.serves and one != GROUP_REDUCTION
-        ]
-        if not kinds:
+        with_models = (kind for kind in rule.kinds if kind.carries_model and not kind.serves)
+        if all(kind == GROUP_REDUCTION for kind in with_models):
             return "a rule whose nodes send models that they have trained"
         if rule.sends_entries and KNOWLEDGE in cls.options:
             return (
