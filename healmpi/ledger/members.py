@@ -232,9 +232,8 @@ class Members:
             inputs = []
             for hub, its_cycle, average, weight in used:
                 if hub == node:
-                    source = self._sign_average(
-                        node, tick, average, self._member(node).collected[2]
-                    )
+                    _, _, own_weight = self._member(node).collected
+                    source = self._sign_average(node, tick, average, own_weight)
                 else:
                     source = self._source(AVERAGED, (hub, its_cycle, average, weight))
                 inputs.append(source.as_input(weight))
@@ -410,7 +409,7 @@ class Members:
             lambda one: one.index <= record.index and proofs.contradict(one, record)
         )
         if other is not None:
-            return proofs.of_equivocation(self._run, other, record)
+            return proofs.of_equivocation(other, record)
         model = functools.partial(self._model, node)
         return proofs.check(self._run, record, self._fetch_inputs(record), model)
 

@@ -119,7 +119,7 @@ def check(
     - model: returns the model of a node that has this CID, or raises Damaged
     """
     if has_false_inputs(run, record, sources):
-        return _proof(run, FALSE_INPUTS, [record], None, [(one.cid, one.data) for one in sources])
+        return _proof(FALSE_INPUTS, [record], None, [(one.cid, one.data) for one in sources])
     if record.step not in run.averages:
         return None
     inputs = [model(one.node, one.model) for one in record.inputs]
@@ -133,19 +133,15 @@ def check(
     known = {cid: data for vector in (output, *inputs) for cid, data in blocks.tree(vector)}
     needed: dict[Cid, bytes] = {}
     _vectors(run, record, leaf, lambda cid: needed.setdefault(cid, bytes(known[cid])))
-    return _proof(run, FALSE_AVERAGE, [record], leaf, needed.items())
+    return _proof(FALSE_AVERAGE, [record], leaf, needed.items())
 
 
-def of_equivocation(run: Run, earlier: Record, later: Record) -> Proof:
-    return _proof(run, EQUIVOCATION, [earlier, later], None, ())
+def of_equivocation(earlier: Record, later: Record) -> Proof:
+    return _proof(EQUIVOCATION, [earlier, later], None, ())
 
 
 def _proof(
-    run: Run,
-    claim: str,
-    records: Sequence[Record],
-    leaf: int | None,
-    further: Iterable[tuple[Cid, bytes]],
+    claim: str, records: Sequence[Record], leaf: int | None, further: Iterable[tuple[Cid, bytes]]
 ) -> Proof:
     root = blocks.encode({"claim": claim, "records": [one.cid for one in records], "leaf": leaf})
     cid = blocks.cid_of(root)

@@ -175,7 +175,7 @@ class Round:
         """Return a CAR file with this claim and all blocks that could support it."""
         content = [(one.cid, one.data) for one in self.sources]
         content += [block for vector in self.models.values() for block in blocks.tree(vector)]
-        return proofs._proof(self.run, claim, accused, leaf, content).data
+        return proofs._proof(claim, accused, leaf, content).data
 
 
 @pytest.mark.smoke
@@ -242,7 +242,7 @@ def test_two_records_prove_equivocation_only_if_they_exclude_each_other():
     one, other = made.average, made.average + 1
     first = made.averaged(one)
     for second in (made.averaged(other, index=1, incarnation=1), made.averaged(one, cycle=2)):
-        proof = proofs.of_equivocation(made.run, first, second)
+        proof = proofs.of_equivocation(first, second)
         assert proofs.verified(made.run, proof.data).record == second
     allowed = [
         first,
@@ -253,7 +253,7 @@ def test_two_records_prove_equivocation_only_if_they_exclude_each_other():
     ]
     for second in allowed:
         with pytest.raises(Damaged, match="does not show"):
-            proofs.verified(made.run, proofs.of_equivocation(made.run, first, second).data)
+            proofs.verified(made.run, proofs.of_equivocation(first, second).data)
 
 
 def test_a_ledger_selects_no_custom_code():

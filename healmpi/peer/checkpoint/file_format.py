@@ -18,7 +18,7 @@ import numpy as np
 
 from healmpi.files.nesting import parse_json
 from healmpi.peer.checkpoint.migrations import migrated_head
-from healmpi.peer.protocol.messages import LARGEST
+from healmpi.peer.protocol.messages import is_count
 from healmpi.peer.protocol.schema import Schema
 from healmpi.peer.protocol.snapshot import Snapshot
 from healmpi.peer.protocol.training_history import SAVED, Training, history_in
@@ -204,18 +204,18 @@ def _parse_head(text: bytes) -> Snapshot:
     fields = parse_json(text)
     if type(fields) is not dict or fields.get("format") != FORMAT:
         raise ValueError("it is no checkpoint of a team")
-    if _is_count(fields.get("version")) and fields["version"] > VERSION:
+    if is_count(fields.get("version")) and fields["version"] > VERSION:
         raise LaterVersion(fields["version"])
     fields = migrated_head(fields)
     fields.setdefault("configs", {})
     fields.setdefault("heads", [])
     is_allowed = (
-        all(_is_count(fields.get(name)) for name in ("version", "progress", "global_step", "round"))
+        all(is_count(fields.get(name)) for name in ("version", "progress", "global_step", "round"))
         and fields["version"] > 0
         and type(fields["configs"]) is dict
         and all(type(text) is str for text in fields["configs"].values())
         and type(fields["heads"]) is list
-        and all(map(_is_count, fields["heads"]))
+        and all(map(is_count, fields["heads"]))
         and type(fields["key"]) is str
         and type(fields["keeps_mean"]) is bool
         and type(fields.get("origin")) is str
@@ -224,7 +224,7 @@ def _parse_head(text: bytes) -> Snapshot:
     )
     if not is_allowed:
         raise ValueError(f"{HEAD} has a value that is not allowed")
-    if not _is_count(fields.get("training")):
+    if not is_count(fields.get("training")):
         raise ValueError(f"{HEAD} does not name its training")
     return Snapshot(
         schema=Schema.from_json(json.dumps(fields.get("terms"))),
@@ -243,10 +243,6 @@ def _parse_head(text: bytes) -> Snapshot:
         head_ids=tuple(fields["heads"]),
         position=json.dumps(fields["position"]) if "position" in fields else None,
     )
-
-
-def _is_count(value: Any) -> bool:
-    return type(value) is int and 0 <= value <= LARGEST
 
 
 def _fragments(archive: zipfile.ZipFile, name: str, schema: Schema) -> Iterator[np.ndarray]:

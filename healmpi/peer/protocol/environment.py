@@ -105,10 +105,6 @@ class StoredResult(NamedTuple):
     checkpoint: Any
 
 
-def no_result(stage: StageId) -> StoredResult | None:
-    return None
-
-
 class Environment(NamedTuple):
     """The surroundings of one member. The present time is an argument of `Member.tick`.
 
@@ -126,5 +122,5 @@ class Environment(NamedTuple):
     cpu_ticks: Callable[[int], int]
     writer: CheckpointWriter | None = None
     event_log: EventLog | None = None
-    results: Callable[[StageId], StoredResult | None] = no_result
+    results: Callable[[StageId], StoredResult | None] = lambda stage: None
     settles_for: Callable[[str, int], bool] = lambda end, progress: False

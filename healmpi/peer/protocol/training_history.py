@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol.membership.precedence import is_older
-from healmpi.peer.protocol.messages import LARGEST, Header
+from healmpi.peer.protocol.messages import Header, is_count
 from healmpi.transport.clock import TICKS_IN_S
 
 UNKNOWN = 0
@@ -81,8 +81,7 @@ def history_in(pairs: Any) -> History:
 
 
 def _is_pair(pair: Any) -> bool:
-    has_two = type(pair) is list and len(pair) == 2
-    return has_two and all(type(number) is int and 0 <= number <= LARGEST for number in pair)
+    return type(pair) is list and len(pair) == 2 and all(map(is_count, pair))
 
 
 def are_unrelated(theirs: Header, ours: Header) -> bool:

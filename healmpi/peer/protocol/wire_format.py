@@ -113,10 +113,6 @@ def _within_limits(header: Header) -> Header:
     )
 
 
-def encode(frame: Frame) -> bytes:
-    return b"".join(buffers_of(frame))
-
-
 def decode(buffer: Any) -> Frame:
     """Decode any bytes. A vector in the result is a view of them. Raises WireError."""
     whole = memoryview(buffer)

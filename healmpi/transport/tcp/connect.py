@@ -65,11 +65,6 @@ def addresses(text: str) -> list[Address]:
     return found
 
 
-def connect(text: str, key_file: Path, silent_s: float) -> TcpJob:
-    """Connect this process with all other ranks. For the arguments see Seat. Raises UsageError."""
-    return Seat(text, key_file, silent_s, {}).connect()
-
-
 class NotAdmitted(UsageError):
     """The running ranks go on without this one."""
 

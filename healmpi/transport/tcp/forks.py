@@ -11,6 +11,7 @@ import os
 import socket
 
 from healmpi.transport.tcp.address import Address
+from healmpi.transport.tcp.borrowed import borrow
 
 NOT_INHERITED: set[Address] = set()
 """A forked process gives up the sockets that listen at these addresses, or were accepted there."""
@@ -19,16 +20,12 @@ EVERYWHERE = {socket.AF_INET: "0.0.0.0", socket.AF_INET6: "::"}
 
 
 def _is_not_inherited(file: int) -> bool:
-    # With SOCK_NONBLOCK, Python leaves the flags alone, which the parent shares.
-    borrowed = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK, fileno=file)
-    try:
+    with borrow(file) as borrowed:
         if borrowed.family not in EVERYWHERE:
             return False
         host, port = borrowed.getsockname()[:2]
         names = host, EVERYWHERE[borrowed.family]
         return any(Address(name, port) in NOT_INHERITED for name in names)
-    finally:
-        borrowed.detach()
 
 
 def _give_up_sockets() -> None:

@@ -40,9 +40,6 @@ class Callee(NamedTuple):
         return f"{self.name}@{self.place}" if self.name else str(self.place)
 
 
-"""What names a process that listens. One that does not has a text as its name."""
-
-
 def place_of(target: Address | Callee) -> Address:
     return target.place if isinstance(target, Callee) else target
 

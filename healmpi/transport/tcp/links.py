@@ -19,8 +19,6 @@ from healmpi.transport.tcp.sockets import Sockets
 
 
 class Links[Listener: Address | Callee](Sockets[Listener]):
-    """See Sockets."""
-
     def _admits(self, public_key: bytes) -> bool:
         return hmac.compare_digest(public_key, z85.decode(self._public))
 

@@ -120,7 +120,6 @@ class Sockets[Listener: Address | Callee]:
         self._callers = Callers()
         self._incoming = IncomingTable(self._inbox, self._limits, self._needs_introduction)
         self.sender: Identity | None = None
-        self._gate: Gate | None = None
         self._access_events = AccessEvents()
         self._poller = zmq.Poller()
         self._poller.register(self._woken, zmq.POLLIN)
@@ -140,13 +139,9 @@ class Sockets[Listener: Address | Callee]:
             self._inbox.set(zmq.USE_FD, os.dup(listener.fileno()))
         try:
             if listener is None:
-                self._gate = Gate(
-                    self._inbox,
-                    f"tcp://{listen}",
-                    self._access_events.record,
-                    self._incoming.introduced,
-                )
-                self._incoming.gate = self._gate
+                record = self._access_events.record
+                introduced = self._incoming.introduced
+                self._incoming.gate = Gate(self._inbox, f"tcp://{listen}", record, introduced)
             else:
                 self._inbox.bind(f"tcp://{listen}")
         except (zmq.ZMQError, OSError) as error:
@@ -264,9 +259,9 @@ class Sockets[Listener: Address | Callee]:
         try:
             return self._open_lane(target)
         except UsageError:
-            if self._gate is None:
+            if self._incoming.gate is None:
                 raise
-        with self._gate.without_strangers():
+        with self._incoming.gate.without_strangers():
             return self._open_lane(target)
 
     def _open_lane(self, target: Listener) -> Lane[Listener]:
@@ -384,8 +379,8 @@ class Sockets[Listener: Address | Callee]:
         """Close everything. It waits at most `linger_s` for messages that are not sent yet."""
         for target in [*self._outgoing]:
             self.forget(target, linger_s)
-        if self._gate is not None:
-            self._gate.close()
+        if self._incoming.gate is not None:
+            self._incoming.gate.close()
         self._inbox.close(round(1000 * linger_s))
         self._context.term()
         NOT_INHERITED.difference_update(self._bound)

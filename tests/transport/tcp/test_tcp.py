@@ -64,12 +64,16 @@ def test_any_list_is_parsed_or_rejected(text):
 # The start. Ranks are threads here.
 
 
+def job_of(text, key, wait_s):
+    return tcp_start.Seat(text, key, wait_s, {}).connect()
+
+
 def connect(lists, keys, wait_s=20.0, meanwhile=lambda: None):
     """Start a rank for each list and key file, in this order. Return their jobs or errors."""
     with ThreadPoolExecutor(len(lists)) as pool:
         started = []
         for text, key in zip(lists, keys, strict=True):
-            started.append(pool.submit(tcp_start.connect, text, key, wait_s))
+            started.append(pool.submit(job_of, text, key, wait_s))
             if len(started) == 1:
                 wait_until(key.exists, 20, "rank 0 has written its key")
                 meanwhile()

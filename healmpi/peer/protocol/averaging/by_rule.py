@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import statistics
 from collections.abc import Sequence
-from typing import Any
 
 import numpy as np
 
@@ -42,7 +41,7 @@ from healmpi.peer.protocol.averaging.runner import (
 )
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.round.outliers import LEAST_WEIGHTS, distance
-from healmpi.peer.shared_state import Update
+from healmpi.peer.shared_state import SyncRequest, Update
 
 LAST_ROUNDS = 2
 LAST_ROUNDS_WITHOUT_HUBS = 12
@@ -110,7 +109,8 @@ class RuleRunner(Runner):
         return max(self._last_work, 0 if self._begun is None else now - self._begun)
 
     def adapt(self, now: int, live: Sequence[Contact]) -> None:
-        self._pace = self._pace_of([contact.round_trip for contact in live], self._works(now, live))
+        works = filter(None, (self.work(now), *(contact.work for contact in live)))
+        self._pace = self._pace_of([contact.round_trip for contact in live], [*works])
         if self.node is not None:
             self.node.set_pace(self._pace)
 
@@ -137,25 +137,24 @@ class RuleRunner(Runner):
     def meet(self, known: Sequence[int], now: int) -> None:
         chosen = self._chosen
         overlay = chosen.topology.open_overlay(self._start(known))
-        rule = chosen.rule(self._setup(chosen.rule_settings, overlay, self._held, self._pace))
+        rule = chosen.rule(self._setup(overlay))
         self.node = Node(self._context.node, overlay, rule, self._pace)
         self._updated_in = None
         self._next_cycle = now
         self.run(now, ())
 
-    def _setup(self, settings: Any, overlay: Overlay, model: np.ndarray, pace: Pace) -> Setup:
-        plan = self._context.plan
+    def _setup(self, overlay: Overlay) -> Setup:
         layout = self._context.layout
         node = self._context.node
         return Setup(
             node,
-            plan.config.run.nodes,
-            settings,
+            self._context.plan.config.run.nodes,
+            self._chosen.rule_settings,
             overlay,
-            model,
+            self._held,
             streams.picker(self._context.random_bits(SEED_BITS), "learning"),
-            plan.config.chosen.average.at(node, Counts()),
-            pace=pace,
+            self._chosen.average.at(node, Counts()),
+            pace=self._pace,
             joins=self._joins,
             buffers=layout.buffers,
             parameters=layout.parameters,
@@ -180,7 +179,8 @@ class RuleRunner(Runner):
         if now >= self._ends_at:
             self._ends_at = NEVER
             if not self.has_finished:
-                self._request_sync(self._last_step)
+                request = SyncRequest(self._epoch, self._serial, self._last_step)
+                self._context.shared.sync_request = request
             elif node is not None and node.training:
                 self._end_training(self._held, 0, now)
         received = [arrival for arrival in arrivals if isinstance(arrival, Message)]

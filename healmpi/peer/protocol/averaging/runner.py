@@ -22,7 +22,7 @@ from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.round import messages as round_messages
 from healmpi.peer.round.fragment import Fragment
-from healmpi.peer.shared_state import Offer, SharedState, SyncRequest, Update
+from healmpi.peer.shared_state import Offer, SharedState, Update
 from healmpi.transport.clock import TICKS_IN_S
 
 if TYPE_CHECKING:
@@ -109,6 +109,7 @@ class Runner:
     - averaged_at: when it has last had one
     - callers: the ids of the live peers that only dial out
     - heard_round, heard_cycle: the largest ones of other peers
+    - heard_at: when the common model last changed, if that shows that the end draws near
     - has_finished: whether the loop has made its last update
     """
 
@@ -123,6 +124,7 @@ class Runner:
         self.round = position.round
         self.heard_round = 0
         self.heard_cycle = 0
+        self.heard_at = 0
         self.has_finished = False
         self._joins = self.cycle > 0
         self._period = period
@@ -263,11 +265,6 @@ class Runner:
         raise NotImplementedError
 
     @property
-    def heard_at(self) -> int:
-        """When the common model last changed, if that shows that the end draws near."""
-        return 0
-
-    @property
     def is_catching_up(self) -> bool:
         """Whether a member is still fetching the common model."""
         return False
@@ -298,11 +295,6 @@ class Runner:
 
     # For subclasses.
 
-    def _works(self, now: int, live: Sequence[Contact]) -> list[int]:
-        """Those of the peers that train."""
-        works = [self.work(now), *(contact.work for contact in live)]
-        return [work for work in works if work]
-
     def _hop(self, round_trips: Sequence[int]) -> int:
         slack = waits.given_slack(self._context.plan.config.clock)
         return slack + waits.way_of(max(round_trips, default=0))
@@ -324,9 +316,6 @@ class Runner:
 
     def _offer(self, values: np.ndarray, index: int = 0) -> None:
         self._context.shared.offers[index] = Offer(self._epoch, self._serials[index], values)
-
-    def _request_sync(self, step: int) -> None:
-        self._context.shared.sync_request = SyncRequest(self._epoch, self._serial, step)
 
     def _count_average(self, now: int) -> None:
         self.averaged_at = now

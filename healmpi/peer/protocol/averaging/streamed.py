@@ -100,7 +100,7 @@ class StreamedRunner(Runner):
         self._hop_ticks = self._hop([])
         self._is_closing = False
         self._next_turn = NEVER
-        self._heard_at = now
+        self.heard_at = now
         self._cpu_ticks = context.cpu_ticks()
         self._left_out: set[int] = set()  # the members whose steps were, in this tick
         self._digests: dict[int, int] = {}  # by the id of a head
@@ -383,7 +383,7 @@ class StreamedRunner(Runner):
         self.common[index], momentum = self.node.vectors_of(index)
         if self.momentum:
             self.momentum[index] = momentum
-        self._heard_at = now
+        self.heard_at = now
         if record.state is not State.OPEN:
             record.advance(Event.OUTDATED)
             self._schedule.missed(index, now)
@@ -508,10 +508,6 @@ class StreamedRunner(Runner):
     @property
     def has_delivered(self) -> bool:
         return all(map(self.node.has_delivered, self._indices))
-
-    @property
-    def heard_at(self) -> int:
-        return self._heard_at
 
     @property
     def is_catching_up(self) -> bool:

@@ -16,7 +16,7 @@ from healmpi.config.waits import TICKS_IN_MS
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol.description import printable
 from healmpi.peer.protocol.environment import Environment
-from healmpi.peer.protocol.messages import LARGEST
+from healmpi.peer.protocol.messages import is_count
 from healmpi.transport.clock import TICKS_IN_S
 from healmpi.transport.identity import Access, AccessEvent
 
@@ -125,4 +125,4 @@ def _is_summary(row: Any) -> bool:
         return False
     *texts, events, age_ms = row
     has_texts = all(len(text) <= LONGEST_TEXT and text.isprintable() for text in texts)
-    return has_texts and 0 <= events <= LARGEST and 0 <= age_ms <= LARGEST
+    return has_texts and is_count(events) and is_count(age_ms)

@@ -77,14 +77,13 @@ class Alerts:
 
     def seed_states(self) -> str:
         """What has become of the calls to the addresses in `join`."""
+        obstacle = ""
         if is_reachable(self._transport.address):
-            obstacle = "cannot reach the address in `listen`"
-        else:
-            obstacle = "has an older healmpi; install the same version"
+            obstacle = ", or cannot reach the address in `listen`"
         reasons = {
             None: "no answer",
             State.LOST: "the connection has ended",
-            State.UP: f"it has not sent the model, or {obstacle}",
+            State.UP: f"it has not sent the model{obstacle}",
             State.REFUSED: State.REFUSED.value,
         }
         causes = [f"{seed.address}: {reasons[seed.state]}" for seed in self._peer_table.seeds]

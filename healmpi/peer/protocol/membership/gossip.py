@@ -8,7 +8,7 @@ from typing import Any
 from healmpi.peer.protocol.membership.endpoint import Send
 from healmpi.peer.protocol.membership.peer_table import Contact
 from healmpi.peer.protocol.membership.replica import Replica
-from healmpi.peer.protocol.membership.replica_versions import ReplicaVersions, text_of
+from healmpi.peer.protocol.membership.replica_versions import ReplicaVersions
 from healmpi.peer.protocol.messages import (
     GossipMessage,
     ProgressReport,
@@ -65,4 +65,4 @@ class Gossip:
         return self._versions
 
     def tell_versions(self, asker: Contact, versions: list[int], now: int) -> None:
-        self._send(asker, VersionsReply(self.table(now), text_of(versions)))
+        self._send(asker, VersionsReply(self.table(now), " ".join(map(str, versions))))

@@ -17,7 +17,7 @@ from healmpi.config.waits import TICKS_IN_MS
 from healmpi.files.nesting import parse_json
 from healmpi.peer.board import LONGEST_MARKS
 from healmpi.peer.failure_times import SUSPICION_TICKS
-from healmpi.peer.protocol.messages import LARGEST
+from healmpi.peer.protocol.messages import LARGEST, is_count
 from healmpi.peer.shared_state import FINGERPRINT_STEPS
 from healmpi.transport.identity import name_in
 
@@ -116,8 +116,6 @@ class Row(NamedTuple):
 
 
 class AgedRow(NamedTuple):
-    """A row, and how long ago it was written."""
-
     row: Row
     age_ms: int
 
@@ -239,7 +237,7 @@ def parse(text: str) -> tuple[int, list[AgedRow]]:
     if type(fields) is not list or not 0 < len(fields) <= 1 + MOST_ROWS:
         raise ValueError("a progress table is a list of limited length")
     total, *rows = fields
-    if not (_is_count(total) and all(map(_is_row, rows))):
+    if not (is_count(total) and all(map(_is_row, rows))):
         raise ValueError("a progress table has a value that is not allowed")
     return total, [AgedRow(Row(*row), age_ms) for *row, age_ms in rows]
 
@@ -254,7 +252,7 @@ def _is_row(fields: Any) -> bool:
         return False
     has_texts = _is_text(name, LONGEST_NAME) and _is_text(error, LONGEST_ERROR)
     has_words = _is_text(codec, LONGEST_WORD) and _is_text(limit, LONGEST_WORD)
-    return has_texts and has_words and all(map(_is_count, (*counts, age_ms)))
+    return has_texts and has_words and all(map(is_count, (*counts, age_ms)))
 
 
 def _is_text(text: Any, longest: int) -> bool:
@@ -270,7 +268,3 @@ def loss_text(loss: float | None) -> str:
 def fitted(error: str) -> str:
     """Any text as the error of a row."""
     return re.sub(r"[^ -~]", "?", error[:LONGEST_ERROR])
-
-
-def _is_count(value: Any) -> bool:
-    return type(value) is int and 0 <= value <= LARGEST

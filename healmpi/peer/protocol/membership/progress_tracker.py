@@ -42,8 +42,6 @@ WATCHING_AFTER_MS = 60_000
 
 
 class _Reading(NamedTuple):
-    """The loop's count of steps at one tick."""
-
     tick: int
     steps: int
 

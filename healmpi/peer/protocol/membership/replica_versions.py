@@ -51,14 +51,10 @@ class ReplicaVersions:
         return all(first is not None and _covers(versions, first) for first in firsts)
 
 
-def text_of(versions: list[int]) -> str:
-    return " ".join(map(str, versions))
-
-
 def _asked(live: Sequence[Contact]) -> list[Contact]:
     return sorted(live, key=lambda contact: not contact.has_finished)[:MOST_ASKED]
 
 
 def _covers(held: list[int], wanted: list[int]) -> bool:
-    """Whether each slice is new enough. Lists of other lengths are from other shard maps."""
+    """Whether each fragment is new enough. A list of another length is from a faulty member."""
     return len(held) == len(wanted) and all(map(operator.ge, held, wanted, strict=True))

@@ -18,8 +18,6 @@ import enum
 
 
 class MemberState(enum.Enum):
-    """Where a member is in its life."""
-
     DISCOVERING = "has no team, and calls its seeds"
     DOWNLOADING = "has no team, and fetches the model of one"
     STARTING = "has a team's model, and its loop waits for the hubs"
@@ -31,8 +29,6 @@ class MemberState(enum.Enum):
 
 
 class Event(enum.Enum):
-    """What can change the state of a member."""
-
     DOWNLOAD_BEGAN = "a team that outranks its own model has answered"
     DOWNLOAD_FAILED = "nobody of that team answers any more"
     FOUNDED = "it has founded a team"

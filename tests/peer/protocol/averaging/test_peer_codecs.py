@@ -108,7 +108,7 @@ def test_peers_outlive_faulty_payloads_and_end_with_the_same_bits(codec):
 
     def damage(data: bytes) -> bytes:
         frame = wire_format.decode(data)
-        return wire_format.encode(frame._replace(batch=[*map(faulty, frame.batch)]))
+        return b"".join(wire_format.buffers_of(frame._replace(batch=[*map(faulty, frame.batch)])))
 
     team.alter = damage
     team.run(10)

@@ -171,7 +171,7 @@ def alerts_of(seeds, listens=True):
     return Alerts(transport, table), table
 
 
-@pytest.mark.parametrize(("listens", "obstacle"), [(True, "cannot reach"), (False, "has an older")])
+@pytest.mark.parametrize(("listens", "obstacle"), [(True, ", or cannot reach"), (False, ")")])
 def test_a_member_that_begins_alone_says_once_what_became_of_its_seeds(caplog, listens, obstacle):
     alerts, table = alerts_of([1, 2, 3], listens)
     table.get(2).state = State.LOST
@@ -181,7 +181,7 @@ def test_a_member_that_begins_alone_says_once_what_became_of_its_seeds(caplog, l
     alerts.warn_if_lonely()
     assert caplog.messages == [warning]
     assert (
-        f"(1: no answer; 2: the connection has ended; 3: it has not sent the model, or {obstacle}"
+        f"(1: no answer; 2: the connection has ended; 3: it has not sent the model{obstacle}"
         in warning
     )
 

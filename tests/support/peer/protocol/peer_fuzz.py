@@ -109,8 +109,8 @@ def envelopes(rng: random.Random, count: int = 1000) -> None:
             (Header("a", "hash"), Header("a", "", 1, stage=2, plan=3, changes_in=4))
         )
         texts = rng.choice(({}, {ORIGIN: "[0, 1]", END: "{}"}))
-        data = wire_format.encode(Frame(code, header, 0, ["b"], texts, 0, message, batch))
-        assert wire_format.encode(wire_format.decode(data)) == data
+        data = _bytes_of(Frame(code, header, 0, ["b"], texts, 0, message, batch))
+        assert _bytes_of(wire_format.decode(data)) == data
         intact = 0
         if batch and rng.random() < 0.8:  # a batch begins like a frame, with a length and a list
             intact = 4 + int.from_bytes(data[:4], "little")
@@ -175,11 +175,7 @@ def contents(rng: random.Random) -> None:
     share = rng.choice((0.03, 0.1, 0.3))
 
     def alter(data: bytes) -> bytes:
-        return (
-            wire_format.encode(_odd(wire_format.decode(data), rng))
-            if rng.random() < share
-            else data
-        )
+        return _bytes_of(_odd(wire_format.decode(data), rng)) if rng.random() < share else data
 
     for number in range(4):
         network.add(number, [0][:number], listens=number < 3)
@@ -302,6 +298,10 @@ def _of_other_stage(frame: Frame, rng: random.Random) -> Frame:
             Frame(Code.PIECE, header, texts=texts, part=rng.randrange(2), message=values),
         )
     )
+
+
+def _bytes_of(frame: Frame) -> bytes:
+    return b"".join(wire_format.buffers_of(frame))
 
 
 def _odd(frame: Frame, rng: random.Random) -> Frame:
