@@ -7,8 +7,6 @@ ranks exchange them outside the protocol, and only if a behaviour needs them.
 The attackers are chosen when the attack begins, and a newcomer that replaces one is honest.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain

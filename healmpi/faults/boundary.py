@@ -11,8 +11,6 @@ for a crashed node. The boundary also counts all traffic: sent, accepted and dro
 Under true churn it translates between the ids of nodes and their places (node_ids.py).
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import random

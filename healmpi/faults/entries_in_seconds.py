@@ -8,8 +8,6 @@ Loss, partitions and attacks last at least one cycle.
 With `faults.cycle_s`, the short options create such entries too.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Iterator

@@ -4,8 +4,6 @@ An entry of the fault plan (plan.py) has one of these kinds. In a cycle in which
 and `hit` pass the fault to an `Injector`, which carries it out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from pathlib import PurePath

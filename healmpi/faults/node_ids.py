@@ -18,8 +18,6 @@ server's newcomer is the server, with an untrained model. On `uniform` it is sam
 other id. On `standby` it is a client, and the last of the successors.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Sequence
 

@@ -20,8 +20,6 @@ defaults are fitted to InfiniteHBD's 584 faults in 348 days, where m is 14.2 hou
     hours of a repair, 90th percentile  324         351
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Callable, Iterator, Sequence

@@ -9,8 +9,6 @@ With `spare_hubs`, hubs still count in the total: a `fraction` of 0.1 hits 10 of
 real time the hubs, and so the victims, can differ between runs with the same seed.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from bisect import bisect_left

@@ -11,8 +11,6 @@ A node keeps its id. A hub must be elected again, and a server that a standby ha
 client. Times of recovery count from the crash, not from the restart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Source of the format: Bamboo (Thorpe et al., NSDI 2023). A lost machine never re
 stands for a place, not for a machine.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Iterable

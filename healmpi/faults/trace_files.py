@@ -6,8 +6,6 @@ In a table, a fault without a start lasts from the first time in the file, and o
 for good. A run does not resume if the file has changed.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import json

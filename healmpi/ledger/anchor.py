@@ -6,8 +6,6 @@ remove a record without changing the root. The chain needs the London upgrade.
 A contract that was not created with `contract.CREATION` may report a false time.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

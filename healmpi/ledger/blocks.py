@@ -6,8 +6,6 @@ blocks: the leaves are its little-endian float32 bytes, and each inner block is 
 block has at most 64 parts. Formats: https://ipld.io/specs/
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, BinaryIO

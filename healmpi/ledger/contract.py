@@ -4,8 +4,6 @@ Its code is kept compiled, since it identifies the contract on a chain, and anot
 compiler gives other code. tests/ledger/test_anchor.py compiles the source again.
 """
 
-from __future__ import annotations
-
 SOURCE = """
 anchored_at: public(HashMap[bytes32, uint256])
 

@@ -11,8 +11,6 @@ leaves (open_files.py). So whoever receives a model finds its record. A reader o
 since NFS promises current data only then.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

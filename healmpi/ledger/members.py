@@ -21,8 +21,6 @@ alone. A rank reads only the keys of its nodes. A newcomer continues its predece
 and is accepted even if that node was dropped.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import struct

@@ -1,7 +1,5 @@
 """Appends to the files of a ledger, and keeps as many of them open as `ulimit -n` allows."""
 
-from __future__ import annotations
-
 import os
 import resource
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks that the optional packages of the ledger are installed."""
 
-from __future__ import annotations
-
 import importlib
 from typing import Any
 

@@ -19,8 +19,6 @@ that of an accomplice, or its own if it trains. Outside lockstep, a hub can also
 for different clients.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple

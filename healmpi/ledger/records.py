@@ -13,8 +13,6 @@ Both are DAG-CBOR maps. A record takes about 370 bytes plus 115 per input, and h
     signature           Ed25519, hexadecimal, over the DAG-CBOR of the record without this field
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import hashlib

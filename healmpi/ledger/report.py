@@ -1,7 +1,5 @@
 """Puts the findings of verify.py into words."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections import Counter

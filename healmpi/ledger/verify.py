@@ -1,7 +1,5 @@
 """Verifies a whole ledger from its folder alone, and exports it. Nothing in the folder is trusted."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections import Counter, defaultdict

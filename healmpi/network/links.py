@@ -12,8 +12,6 @@ two such nodes are lost, and they use no link.
 All random numbers are generated where a message is sent, from the stream of its sender.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import math

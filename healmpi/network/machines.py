@@ -5,8 +5,6 @@ Source: FedScale (Lai et al. 2022). There a phone takes 5 ms for the forward pas
     the forward pass.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 from bisect import bisect_right

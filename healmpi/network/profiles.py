@@ -20,8 +20,6 @@ The names are those of netem, and matrices are symmetric. Shipped profiles are i
 `network/shipped/`.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import Counter

@@ -3,8 +3,6 @@
 Services put their tokens into the user, the path or the query, so only the host is shown.
 """
 
-from __future__ import annotations
-
 import base64
 import re
 from urllib.parse import quote, unquote, unquote_plus

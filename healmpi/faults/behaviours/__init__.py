@@ -10,8 +10,6 @@ the node does not notice. `faults.plan.behaviour` names a behaviour, or several:
     hubs.py       models that hubs and servers send, hub groups, and weights
 """
 
-from __future__ import annotations
-
 import sys
 
 from healmpi.faults.behaviours.behaviour import AND, Behaviour

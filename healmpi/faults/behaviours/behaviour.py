@@ -1,7 +1,5 @@
 """The base class of Byzantine behaviours, and what a behaviour knows about its group."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar, NamedTuple
 

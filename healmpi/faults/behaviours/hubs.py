@@ -16,8 +16,6 @@ Against `heavy`, honest nodes cap the weights and ages that others claim. Weight
 with `rule.weighting = 'samples'`, and neither are those that a group's coordinator sends.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 

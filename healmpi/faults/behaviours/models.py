@@ -9,8 +9,6 @@ cycle cannot be used, because some of its models are sent before others exist, e
 simulated time. The previous cycle is the same with every clock and on any number of ranks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from statistics import NormalDist

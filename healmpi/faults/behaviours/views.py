@@ -9,8 +9,6 @@ ones: if attackers hold all hub positions, they can choose who holds them, and s
 nodes come next.
 """
 
-from __future__ import annotations
-
 import functools
 import zlib
 from typing import Any, ClassVar

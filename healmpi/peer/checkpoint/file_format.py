@@ -1,7 +1,5 @@
 """The state of a team, and the file that holds it (docs/formats.md)."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import io

@@ -11,8 +11,6 @@ A checkpoint gets its name only when it is whole and on the disk, and never chan
 readers need no lock. Hubs use this module, so it imports no torch.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

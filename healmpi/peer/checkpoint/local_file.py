@@ -4,8 +4,6 @@ Checkpoints go to other members, and neighbours on a shared disk read them. Nobo
 file. The loop copies the layers now and then, and the writer saves the latest copy with each checkpoint.
 """
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

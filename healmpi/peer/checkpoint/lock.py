@@ -4,8 +4,6 @@ A restarted process may find the lock of its predecessor, so it waits: briefly i
 this machine, and for the lease of a shared file system if it is on another.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -3,8 +3,6 @@
 docs/formats.md says what that means for a team that continues.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from typing import Any

@@ -4,8 +4,6 @@ With `{peer}` in the name of its folder, a peer that returns under another addre
 So it also reads those beside it, and never changes them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

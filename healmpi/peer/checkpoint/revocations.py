@@ -3,8 +3,6 @@
 They have a file of their own, so each is on the disk at once, however large the model is.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import threading

@@ -1,7 +1,5 @@
 """Asynchronous checkpoints: a thread of its own writes each, so a slow disk delays nobody."""
 
-from __future__ import annotations
-
 import logging
 import math
 import threading

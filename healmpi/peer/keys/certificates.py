@@ -3,8 +3,6 @@
 Keys and signatures are hexadecimal. Times are microseconds since 1970.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import time

@@ -7,8 +7,6 @@ Both ends sign this *channel key* with their own keys, and send their certificat
 worthless on any other connection, so nobody can stand between the two. That is *channel binding*.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Literal, NamedTuple

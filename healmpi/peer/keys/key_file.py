@@ -1,7 +1,5 @@
 """The key file of a member or of the owner (docs/formats.md). Signatures cover all its values."""
 
-from __future__ import annotations
-
 import codecs
 import errno
 import re

@@ -3,8 +3,6 @@
 They only ever grow, so two members agree once each has sent the other its own.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections.abc import Callable, Iterable

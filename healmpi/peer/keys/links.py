@@ -4,8 +4,6 @@ No message is sent or accepted on a connection until the other end has proved wh
 (handshake.py). A new revocation goes out on all connections, and ends those of its member.
 """
 
-from __future__ import annotations
-
 import collections
 import secrets
 import time

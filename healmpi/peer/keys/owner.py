@@ -4,8 +4,6 @@ The owner's file gets a line for each invitation and revocation. So a misspelt n
 their order holds even if the clock was set back.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import secrets

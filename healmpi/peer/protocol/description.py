@@ -3,8 +3,6 @@
 Checkpoints store a description, so its entries, their texts and their order must stay.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

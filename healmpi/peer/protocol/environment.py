@@ -1,7 +1,5 @@
 """All that the protocol needs of the world. peer/member_thread.py or the simulation passes it in."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 

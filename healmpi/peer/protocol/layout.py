@@ -4,8 +4,6 @@ Only a few fragments are under way at a time, so no round copies the whole model
 DiLoCo: Douillard et al. 2025, arXiv 2501.18512).
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ A message travels in an `Envelope`, whose `Header` describes the sender. Times a
 microseconds. serializer.py turns envelopes into bytes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """What the protocol may ask about the user's model, which it never touches itself."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping
 from typing import NamedTuple

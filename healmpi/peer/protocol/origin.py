@@ -4,8 +4,6 @@ Two draws of the same initialization have tensors of about the same size, and th
 A team remembers these sizes of its first model as its *origin*. Light training can go unnoticed.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

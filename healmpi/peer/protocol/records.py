@@ -3,8 +3,6 @@
 They hold what the description of a model does not list, so they leave its schema hash as it is.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Mapping
 from typing import NamedTuple

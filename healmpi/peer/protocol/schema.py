@@ -1,7 +1,5 @@
 """What a team trains, and how: all that a hub or a checkpoint knows of a model whose code it lacks."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Mapping

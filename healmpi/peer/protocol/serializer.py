@@ -1,7 +1,5 @@
 """Turns the messages of messages.py into bytes and back, by way of the frames of wire_format.py."""
 
-from __future__ import annotations
-
 from typing import Any, assert_never
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The state of a team, as a checkpoint holds it and a newcomer downloads it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple

@@ -7,8 +7,6 @@ way to a saved one while it is young, if that was interrupted lately and has the
 and no training gives way.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any, NamedTuple
 

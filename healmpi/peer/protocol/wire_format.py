@@ -5,8 +5,6 @@ format of healmpi/transport/wire.py, or a batch in that of peer/round/encoding.p
 All releases can read the head, so that two which differ can tell their users why.
 """
 
-from __future__ import annotations
-
 import enum
 import json
 from collections.abc import Mapping, Sequence

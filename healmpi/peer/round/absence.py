@@ -7,8 +7,6 @@ That change has the member's usual share, although the others have had larger on
 shares of that time add up to more than 1: with four equal trainers, to 3 * 1/3 + 1/4.
 """
 
-from __future__ import annotations
-
 from healmpi.node import NEVER
 from healmpi.peer.failure_times import ABSENCE_TICKS, SUSPICION_TICKS
 from healmpi.peer.round.views import Profile, View

@@ -5,8 +5,6 @@ polls each hub, behind all that it has sent. The reply comes behind all that the
 shows what is missing, and no timer must guess how long a transfer takes.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -8,8 +8,6 @@ A correction helps only if it still holds when it is used. With a high learning 
 corrections shrink if they differ from the last ones.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterable
 

@@ -6,8 +6,6 @@ and a mapping as its pairs. The annotations of the classes say what is accepted.
 view is compressed with zlib.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -1,7 +1,5 @@
 """What a RoundNode tells its owner. Each of its methods returns those that have happened in it."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

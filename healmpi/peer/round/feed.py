@@ -8,8 +8,6 @@ stands still, a State makes the member exact again.
 A newcomer may follow the moves from a rounded State. It too gets an exact one when its link allows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -8,8 +8,6 @@ A member may follow the moves from *rounded* values. Its changes are differences
 stays out of the team's model.
 """
 
-from __future__ import annotations
-
 import collections
 import itertools
 import zlib

@@ -4,8 +4,6 @@ Its marks are a version vector (Parker et al. 1983). So of two heads, either one
 or they are a *fork*, which a hub merges. An *author* is one life of a member: a random number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

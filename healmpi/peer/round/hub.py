@@ -12,8 +12,6 @@ wait for each other at two hubs, or take their steps alternately from then on.
 Every member has a FragmentHub for each fragment, since a client may learn of a view before its hub does.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Container
 from typing import NamedTuple

@@ -6,8 +6,6 @@ outside the view bring two leaders together. If a member cannot reach the leader
 both takes over.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 
 from healmpi.node import NEVER, TICKS_IN_S

@@ -1,7 +1,5 @@
 """Measures a member's links by the messages that it sends anyway. Times are ticks."""
 
-from __future__ import annotations
-
 import bisect
 import collections
 import math

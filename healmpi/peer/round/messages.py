@@ -3,8 +3,6 @@
 A payload is bytes: the packed trained values of a fragment, and then its buffers as float32.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ another one stands in for a hub that is dead or out of reach. The team changes n
 and the newcomer gives up nothing, until it has all fragments.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """One member in the streamed round: client of all fragments, hub of some, and maybe the leader."""
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Callable, Collection, Mapping, Sequence
 

@@ -4,8 +4,6 @@ A sealed change is sent again as it is, until the head contains it. So a private
 further noise, and a change that reaches two hubs is the same in both.
 """
 
-from __future__ import annotations
-
 import collections
 import math
 from typing import NamedTuple

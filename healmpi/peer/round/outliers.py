@@ -15,8 +15,6 @@ Buffers alone are not judged, since honest variances can differ by any factor. A
 keeps its share, but its buffers do not count. Without another trainer, nothing is left out.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Sequence

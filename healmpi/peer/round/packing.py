@@ -4,8 +4,6 @@ A codec gives 256 neighbouring values one scale. A tiny tensor with its own lear
 shaken by the steps of its neighbours.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite

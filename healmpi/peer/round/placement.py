@@ -3,8 +3,6 @@
 Neighbouring fragments travel at the same time, so they should not share a link.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 import numpy as np

@@ -4,8 +4,6 @@ The age of an average matters more than how often it comes. So the window has on
 return within a part of a step, and the precision falls until the whole model fits into them.
 """
 
-from __future__ import annotations
-
 import math
 import operator
 import statistics

@@ -3,8 +3,6 @@
 First polls and then pings must stay unanswered, so fragments move to other hubs after about 7 s.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import NamedTuple
 

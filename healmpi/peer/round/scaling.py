@@ -4,8 +4,6 @@ They would hold the model at their mean speed, and the *boost* makes up for that
 it from the speeds, and a hub limits it by what it sees in the changes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """A *view* says who is in a team, who averages which fragment, and at which pace. Times are ticks."""
 
-from __future__ import annotations
-
 from typing import Literal, NamedTuple
 
 Codec = Literal["none", "bf16", "int8", "int4", "int2"]

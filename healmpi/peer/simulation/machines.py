@@ -1,7 +1,5 @@
 """A simulated team on equal machines, with the layout of a real peer."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple

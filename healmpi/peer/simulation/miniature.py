@@ -4,8 +4,6 @@ Each value of its model stands for many, both on the links and in the limits tha
 bytes (`Layout.scale`). The links keep their rates.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

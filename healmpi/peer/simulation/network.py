@@ -5,8 +5,6 @@ out. Messages on the lane for small ones take no bandwidth. The connections of a
 uplink, as with TCP: they take turns, and send large messages in slices.
 """
 
-from __future__ import annotations
-
 import collections
 import heapq
 import itertools

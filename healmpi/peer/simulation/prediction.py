@@ -1,7 +1,5 @@
 """Predicts how often a team would average a model, by simulating a miniature of it."""
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Times a round's passes over a model on one core, and says which interval they allow."""
 
-from __future__ import annotations
-
 import functools
 import statistics
 import time

@@ -1,7 +1,5 @@
 """Peers on a simulated network. Each has its real member and loop, but no thread."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any

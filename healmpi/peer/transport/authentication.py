@@ -6,8 +6,6 @@
   (healmpi/peer/keys).
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from typing import Any

@@ -1,7 +1,5 @@
 """What the background thread needs of a transport, beyond what the protocol needs."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from healmpi.peer.protocol.environment import MemberTransport

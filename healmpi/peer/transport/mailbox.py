@@ -5,8 +5,6 @@ sends END to all others, and each answers with END. END is the last message in e
 when all have arrived, nothing is left for MPI_Finalize to stumble over.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 import weakref

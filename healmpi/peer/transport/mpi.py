@@ -5,8 +5,6 @@ the first rank that has finished sends the mean of their last models, so that al
 That goes piece by piece and in place, so it needs no memory for a further model.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import defaultdict, deque

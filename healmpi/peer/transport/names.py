@@ -1,7 +1,5 @@
 """Host names that may be unknown at first, or move. A thread looks them up, so nobody waits."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterable

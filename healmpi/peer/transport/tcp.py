@@ -4,8 +4,6 @@ A peer that only dials out has a name in place of an address: that of its host, 
 With a key for each member, NAME@ precedes both kinds, and only that member is sent to or believed.
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import logging

@@ -1,7 +1,5 @@
 """Keeps what a process records of its connections, until its access log takes that."""
 
-from __future__ import annotations
-
 import threading
 
 from healmpi.transport.identity import Access, AccessEvent

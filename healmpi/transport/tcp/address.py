@@ -1,7 +1,5 @@
 """Addresses as users write them, and as sockets need them."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import socket

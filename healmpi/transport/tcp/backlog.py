@@ -5,8 +5,6 @@ heartbeats. So the bytes that this process has queued and read are compared with
 kernel has sent and received. All counts are of bytes on the wire.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads and tunes a TCP socket that belongs to ZeroMQ, which may close it at any time."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -3,8 +3,6 @@
 Such a *caller* has a connection for each lane.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -8,8 +8,6 @@ A dead rank that is started again begins in the same way, but the running ranks 
 folder (returns.py). They then connect anew, with it and with a new key.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

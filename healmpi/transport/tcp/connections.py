@@ -9,8 +9,6 @@ A rank that drops another tells all others, which drop it too and say so. Once a
 rank counts for no side any more. So hosts can fall silent one after another.
 """
 
-from __future__ import annotations
-
 import contextlib
 import struct
 import threading

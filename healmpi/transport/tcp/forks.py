@@ -4,8 +4,6 @@ They inherit all sockets. As long as one of them lived, nobody could listen at t
 and other processes would notice the parent's death only by its silence.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -3,8 +3,6 @@
 So it arrives whole or not at all, and only one piece at a time is copied to be encrypted.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from collections.abc import Sequence

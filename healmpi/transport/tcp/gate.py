@@ -8,8 +8,6 @@ If members have their own keys, a revoked one still passes CURVE. A connection i
 until it has introduced itself. incoming.py limits its time and its bytes.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import logging

@@ -5,8 +5,6 @@ chooses its route, and a number passes to the next connection while old messages
 connection gets a serial number in its handshake, which ZeroMQ attaches to its messages as "User-Id".
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator, Sequence

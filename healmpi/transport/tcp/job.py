@@ -14,8 +14,6 @@ holds only for outages of up to half the timeout. The first live rank prints the
 each experiment with another clock than real time runs on one rank.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket

@@ -1,7 +1,5 @@
 """The file with the secret that all peers of a team share: one line of 64 hexadecimal digits."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

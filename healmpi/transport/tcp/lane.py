@@ -1,7 +1,5 @@
 """A connection that this process has opened to one that listens."""
 
-from __future__ import annotations
-
 import collections
 import time
 from collections.abc import Iterator, Sequence

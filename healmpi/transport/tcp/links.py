@@ -4,8 +4,6 @@ All connections are encrypted with CURVE. Both ends use the pair of keys that fo
 secret, and accept no other. The route of a caller is its name, and a byte for the lane.
 """
 
-from __future__ import annotations
-
 import hmac
 
 import zmq

@@ -3,8 +3,6 @@
 They lie in the results folder. A file that another user could have written or read is refused.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ ZeroMQ does not say why a connection fails. Only a closed port proves that a pro
 port of a frozen one stays open, and a host that is cut off does not answer.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 

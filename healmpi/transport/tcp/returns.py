@@ -7,8 +7,6 @@ Such a rank writes what it was started with into the folder (notes.py), and gets
     members     the running ranks have saved their state, and these ranks now connect anew
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Collection, Mapping, Sequence

@@ -13,8 +13,6 @@ as a heartbeat there.
 The queues have no limit until `limit_queues` sets one. A connection that passes it ends (backlog.py).
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import errno

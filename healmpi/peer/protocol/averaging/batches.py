@@ -1,7 +1,5 @@
 """Gathers the round's messages for one member into batches, which share an envelope."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from healmpi.peer.round.messages import (

@@ -5,8 +5,6 @@ asks for it. After the loop has ended, trainings change nothing. Such rules need
 is one fragment.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Hub groups among peers: each peer is a rank of its own in transport/realtime_groups.py."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import numpy as np

@@ -4,8 +4,6 @@ Each peer tells the leader whether it is elected. In the default algorithm the l
 links instead: peer/round/planning.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from healmpi.messages import Message

@@ -1,7 +1,5 @@
 """Warns of links that keep a member from its team's averages. Times are ticks."""
 
-from __future__ import annotations
-
 import logging
 
 import numpy as np

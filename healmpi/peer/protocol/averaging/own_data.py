@@ -5,8 +5,6 @@ noise, which the optimizer's momentum soon forgets. With its own data it keeps i
 Finding that out takes three periods, so at least 36 steps, also after a restart of all.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ Cycles are counted by each peer for itself, from the count of the peer through w
 A peer that is alone makes no rounds: its own model is the common one, until it meets another peer.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, NamedTuple

@@ -4,8 +4,6 @@ OFFERED --an update is queued--> OPEN --a head contains it--> DUE --the offer-->
    '------------a head without an update of this loop---------^
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@ share is its part of that sum *while it makes its steps*, so a change that arriv
 A dead peer keeps its share for the few seconds until the view drops it.
 """
 
-from __future__ import annotations
-
 import collections
 import statistics
 from typing import NamedTuple

@@ -5,8 +5,6 @@ is smaller by √S, and its step that much longer. A peer's step gets the same f
 rule: Malladi et al. 2022, arXiv 2205.10287), and so meets the curvature in its own next gradient.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Sequence

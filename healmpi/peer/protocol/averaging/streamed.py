@@ -4,8 +4,6 @@ peer/round has the round. runner_fragment.py has the states of a fragment, sync_
 the loop submits it, and share.py with which share.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@ A fragment is taken from the model only when it can leave at once, so no change 
 All peers take the fragments in the order of their turns, and so meet at the same hubs.
 """
 
-from __future__ import annotations
-
 import collections
 import statistics
 from collections.abc import Collection, Sequence

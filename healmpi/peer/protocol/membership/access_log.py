@@ -4,8 +4,6 @@ Events of one kind and one member share an entry. So a member that floods hides 
 A trainer pulls the model from several members, and each of them records it once for each connection.
 """
 
-from __future__ import annotations
-
 import collections
 import json
 import logging

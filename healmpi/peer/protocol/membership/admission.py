@@ -11,8 +11,6 @@ To join, a member pulls the model from the hubs (round/newcomer.py), and then do
 the state from one member (download.py). Until it has both, it keeps its own state.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Warns a member's user of what goes wrong between it and the others. Times are ticks."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 Counters and the like are not in the rounds, but newcomers and checkpoints need them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from healmpi.peer.protocol.membership import proposals

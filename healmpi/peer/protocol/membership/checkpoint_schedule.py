@@ -1,7 +1,5 @@
 """Decides when a member saves: at intervals, in a flush, and when it leaves."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

@@ -5,8 +5,6 @@ gone, it takes its state for a team of its own. So it is never merged with those
 further state wins, as after a restart. It serves one stage; peer/serve.py makes another for the next.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator, Mapping
 from typing import ClassVar

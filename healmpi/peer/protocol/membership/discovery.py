@@ -4,8 +4,6 @@ The *view* is the bounded set of members that the overlay works with. A member a
 addresses now and then, and takes those that answer into its view. This is what ends a partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 from typing import TYPE_CHECKING
 

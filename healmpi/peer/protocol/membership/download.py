@@ -8,8 +8,6 @@ The model lies between the two, as float32, and each fragment is of one moment. 
 peers without a streamed round download it. The others pull it from the hubs (round/newcomer.py).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Sends and receives the messages of one member, and counts their bytes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Protocol
 

@@ -8,8 +8,6 @@ Connections that are not used are closed, which is no failure. So a member watch
 its hubs and its clients. One that only dials out is forgotten once it is not connected.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

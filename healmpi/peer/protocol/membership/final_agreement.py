@@ -9,8 +9,6 @@ digest only once they all show it, and a hub once its clients do. It vouches for
 a client has finished is not enough, since that news overtakes its last steps.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 

@@ -4,8 +4,6 @@ The loop asks for a flush through `SharedState.flushed`, and waits. On a slow li
 while its updates still travel, since the process may be killed before they arrive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from healmpi.peer.failure_times import SUSPICION_TICKS

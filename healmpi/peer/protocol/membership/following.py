@@ -7,8 +7,6 @@ to a later trial only if they have also finished.
 A stage without steps does not close the one before. So a peer of that one brings the hub back.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from healmpi.peer.failure_times import HEARTBEAT_TICKS

@@ -1,7 +1,5 @@
 """Warns a peer's user, once, when averages are so rare or so late that the team can gain little."""
 
-from __future__ import annotations
-
 import logging
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Lets a loop wait for a number of peers before its first step. Times are ticks."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 

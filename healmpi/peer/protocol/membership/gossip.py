@@ -1,7 +1,5 @@
 """Spreads the progress table, and asks other members how new their copies of the model are."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

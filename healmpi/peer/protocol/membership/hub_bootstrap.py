@@ -4,8 +4,6 @@ It asks its seeds with a `SchemaRequest`. A peer that calls gets a `Refusal`, wh
 read: one with the same protocol sends its schema, and any other tells its user why it cannot join.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

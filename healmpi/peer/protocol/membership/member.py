@@ -4,8 +4,6 @@ Its driver calls `tick` whenever bytes or updates have arrived, and at the time 
 To end it, the driver calls `request_stop`, ticks until `may_leave`, and calls `leave` and `close`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 

@@ -7,8 +7,6 @@ Two messages name no schema: the pieces of a peer between two stages (peer/stage
 the requests of a hub that collects the results of earlier ones (result_fetch.py).
 """
 
-from __future__ import annotations
-
 import json
 
 from healmpi.peer.protocol.description import StageId

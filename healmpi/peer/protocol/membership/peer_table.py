@@ -3,8 +3,6 @@
 Addresses are kept long after their connections, so that discovery.py can call them again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Which of two teams goes on when they meet: the one with more steps, or in a tie the older one."""
 
-from __future__ import annotations
-
 from healmpi.peer.protocol.messages import Header
 from healmpi.transport.clock import TICKS_IN_S
 

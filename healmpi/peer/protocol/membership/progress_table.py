@@ -6,8 +6,6 @@ the rows. To merge two tables, each sum is raised by the steps that only the oth
 the larger one holds. So the sides of a partition add up, and a step that comes twice counts once.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import zlib

@@ -7,8 +7,6 @@ The *global step* is a logical clock. Each step of a loop raises its own by one,
 the highest that it has heard of. What it hears is a little old, so equally fast loops skip nothing.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Each peer proposes its named records beside its last digests (final_agreement.py
 text of a name wins: of the loops that have changed the value, that of the one with the most steps.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 from collections.abc import Iterable, Mapping

@@ -4,8 +4,6 @@ That happens if a script starts again with a new scheduler. Rows are a little ol
 change quickly. So the others' rate at a step is compared with this loop's just before and after it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import deque
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """What answers at an address that has no member: a peer between two stages, or a new hub."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from healmpi.peer.protocol import messages

@@ -3,8 +3,6 @@
 The newcomer of the two ends with a UsageError. The other one warns once, and goes on.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """One member's copy of its team's state: the model, the count of steps, and the training's history."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ That its hubs have averaged its steps is not enough: it may be one of them itsel
 a member saves follows the hubs a little later. So it asks for their versions. Times are ticks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import operator
 from collections.abc import Callable, Sequence

@@ -4,8 +4,6 @@ It asks the members of its team in the background, and passes each piece straigh
 that needs no memory, and no stage waits for it. A transfer that breaks off begins anew.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """What a member accepts from a sender whose connection has proved its name and role."""
 
-from __future__ import annotations
-
 from healmpi.peer.protocol.messages import (
     AddressRequest,
     Envelope,

@@ -1,7 +1,5 @@
 """What the rows of the progress table say about the other peers, for a loop's Board (board.py)."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 

@@ -5,8 +5,6 @@ wrong refusal would cost a machine, so they must be nearly equal. That misses pe
 differ in another way: by dropout, by a late start, or by the rounding of 16 bits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from healmpi.peer.protocol.membership.progress_table import Row

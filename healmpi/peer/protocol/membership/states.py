@@ -12,8 +12,6 @@ A dedicated hub founds a new team whenever its peers are gone. After an error a 
 without leaving: it saves, but says no goodbye.
 """
 
-from __future__ import annotations
-
 import enum
 
 

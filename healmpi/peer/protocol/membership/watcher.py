@@ -4,8 +4,6 @@ To the others it stays a newcomer (roles.py). So it is in no view, and nobody wa
 gets each download like the model of a new team, and its runner never runs.
 """
 
-from __future__ import annotations
-
 import logging
 
 from healmpi.peer.failure_times import HEARTBEAT_TICKS
