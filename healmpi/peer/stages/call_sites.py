@@ -11,6 +11,7 @@ import hashlib
 import inspect
 import json
 import linecache
+import traceback
 from pathlib import Path
 from typing import NamedTuple
 
@@ -18,6 +19,9 @@ from healmpi.files.atomic import write_whole
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol.description import StageId
 from healmpi.settings import UsageError
+
+SAMPLED_LETTERS = 2**16
+MOST_BITS = 2048
 
 
 class CallSite(NamedTuple):
@@ -65,13 +69,20 @@ def _sites_in(file: Path) -> dict[StageId, CallSite]:
 def _present_site() -> CallSite:
     lines = []
     variables = []
-    frame = inspect.currentframe()
-    while frame is not None:
+    for frame, line in traceback.walk_stack(inspect.currentframe()):
         if frame.f_globals.get("__name__") == "__main__":
-            lines.append((linecache.getlines(frame.f_code.co_filename), frame.f_lineno))
-            variables += [item for item in frame.f_locals.items() if type(item[1]) in (int, str)]
-        frame = frame.f_back
-    return CallSite(_digest(lines), [*map(_digest, variables)])
+            lines.append((linecache.getlines(frame.f_code.co_filename), line))
+            for name, value in frame.f_locals.items():
+                if type(value) in (int, str):
+                    variables.append(_digest((name, _abridged(value))))
+    return CallSite(_digest(lines), variables)
+
+
+def _abridged(value: int | str) -> int | str:
+    """A text may be a whole corpus, and Python refuses to print a number of 4,300 digits."""
+    if isinstance(value, str):
+        return value[:: max(1, len(value) // SAMPLED_LETTERS)]
+    return value if value.bit_length() <= MOST_BITS else hash(value)
 
 
 def _digest(value: object) -> str:

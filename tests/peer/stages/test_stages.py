@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 import threading
+import tracemalloc
 from concurrent.futures import ThreadPoolExecutor
 
 import numpy as np
@@ -19,7 +20,9 @@ from support.peer.peers import DEADLINE_S, Tally, Team
 import healmpi
 from healmpi.peer.launch.command_file import Command
 from healmpi.peer.launch.settings import VARIABLE, Launch
+from healmpi.peer.protocol.description import StageId
 from healmpi.peer.protocol.membership import other_stages
+from healmpi.peer.stages.call_sites import checked_number
 from healmpi.peer.stages.numbering import forget
 from healmpi.settings import UsageError
 from healmpi.transport.tcp.key import write_key
@@ -266,6 +269,29 @@ def test_a_script_that_leaves_out_trainings_never_gets_their_results(start_comma
     with pytest.raises(UsageError, match=r"was stage 2 before.* in place of stage 1"):
         run("first", 0)
     assert run() == [11, 21, 31]
+
+
+def test_huge_texts_and_numbers_tell_stages_apart_and_are_not_copied(tmp_path):
+    script = compile("number = check()", "script.py", "exec")
+
+    def number_of(stage, corpus):
+        def check():
+            return checked_number(StageId(0, stage), tmp_path / "host.stages")
+
+        variables = {"__name__": "__main__", "check": check, "corpus": corpus, "big": 10**5000}
+        exec(script, variables)
+        return variables["number"]
+
+    corpora = "a" * 10**7, "b" * 10**7
+    tracemalloc.start()
+    try:
+        assert [number_of(0, corpora[0]), number_of(1, corpora[1])] == [0, 1]
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < 5 * 10**6
+    with pytest.raises(UsageError, match=r"was stage 1 before.* in place of stage 0"):
+        number_of(0, corpora[1])
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"format": "healmpi stage 2"}'])
