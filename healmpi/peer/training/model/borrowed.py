@@ -73,6 +73,13 @@ class _Part(NamedTuple):
     in_span: slice
     array: np.ndarray | None
 
+    def stamp(self) -> tuple[Any, ...]:
+        """What changes if the loop resizes, converts or moves the tensor in place."""
+        tensor = self.tensor
+        if self.array is None:
+            return tensor.shape, tensor.dtype, tensor.is_cpu
+        return tensor.shape, tensor.dtype, tensor.data_ptr(), tensor.is_contiguous()
+
     def blocks_with(self, values: np.ndarray) -> Iterator[tuple[Block, np.ndarray]]:
         """Each block with its range of an array that has this part's length."""
         start = self.in_tensor.start
@@ -85,6 +92,18 @@ class _Part(NamedTuple):
         if tensor.dim() > 1 and is_ordinary(tensor) and tensor.is_contiguous():
             return self._replace(tensor=tensor.detach().view(-1))
         return self
+
+
+class _Span(NamedTuple):
+    """The parts of a span, as they were found under the `needed` ones of `names`.
+
+    - stamps: those of the parts then; empty where a stamp would not show the next change
+    """
+
+    names: PlainNames
+    needed: list[str]
+    parts: list[_Part]
+    stamps: list[tuple[Any, ...]]
 
 
 class BorrowedModel:
@@ -144,7 +163,7 @@ class BorrowedModel:
         self._order = [*self.places]
         self._stops = [stop for _, stop, _ in self.places.values()]
         self._averaged_buffers = {*averaged}
-        self._cuts: dict[tuple[int, int], dict[str, _Cut]] = {}  # by span
+        self._spans: dict[tuple[int, int], _Span] = {}
         self._views = ArrayViews()
         self._staging = Staging()
         self.await_devices = self._staging.await_devices
@@ -219,17 +238,29 @@ class BorrowedModel:
         return cuts
 
     def _parts(self, start: int, stop: int) -> list[_Part]:
-        """The part of each tensor that lies in this span."""
-        if (start, stop) not in self._cuts:
-            self._cuts[start, stop] = self._cut(start, stop)
-        cuts = self._cuts[start, stop]
+        """The part of each tensor that lies in this span. They are kept until a tensor changes."""
+        if (kept := self._spans.get((start, stop))) is not None:
+            is_same_model = self.names(kept.needed) is kept.names
+            if is_same_model and [*map(_Part.stamp, kept.parts)] == kept.stamps:
+                return kept.parts
+            for low, high in [*self._spans]:
+                if low <= stop and start <= high:  # its arrays would keep the former memory
+                    self._spans.pop((low, high), None)
+        cuts = self._cut(start, stop)
         names = self.names(cuts)
         parts = []
+        stamps = []
         for name, (in_tensor, in_span) in cuts.items():
             tensor = self._placed(names, name)
             whole = self._views.of(name, tensor)
             array = None if whole is None else whole[in_tensor]
             parts.append(_Part(name, tensor, in_tensor, in_span, array))
+            stamps.append(parts[-1].stamp())
+            # After a signal, another thread reads while the loop may give the tensor new memory.
+            has_moved = self._views.of(name, tensor) is not whole
+            if has_moved or tensor is self.roles.stand_ins.get(name):
+                stamps[-1] = ()
+        self._spans[start, stop] = _Span(names, [*cuts], parts, stamps)
         return parts
 
     def description(self) -> dict[str, str]:

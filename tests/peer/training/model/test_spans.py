@@ -14,6 +14,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
 from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.carried.carried_state import sample_of
 from healmpi.peer.training.model.optimizers import optimizers, pending_change, weight_copies
 from healmpi.peer.training.model.vector import blocks
 
@@ -103,6 +104,15 @@ def test_a_span_costs_no_pass_over_its_tensor_and_no_operation_on_the_others(dty
         assert net[0].double().sum() == 400_000 + 2 * 10_000
         counts.append(work.count)
     assert counts[0] == counts[1]
+
+
+def test_a_sample_has_the_same_values_in_each_layout_and_costs_no_pass_over_its_tensor():
+    places = torch.arange(400_000.0).view(100, 40, 10, 10)
+    channels_last = places.to(memory_format=torch.channels_last)
+    with Work() as work:
+        sample = sample_of(channels_last)
+    assert sample.tolist() == sample_of(places).tolist() == [*range(0, 400_000, 97)]
+    assert work.largest == len(sample)
 
 
 @contextlib.contextmanager

@@ -17,7 +17,7 @@ import numpy as np
 import torch
 
 from healmpi.peer.protocol.records import split
-from healmpi.peer.training.model.vector.tensor_kinds import is_dense
+from healmpi.peer.training.model.vector.tensor_kinds import is_dense, is_ordinary
 
 TENSOR_NUMBER = struct.Struct("<I")
 
@@ -188,4 +188,8 @@ def sample_of(tensor: torch.Tensor) -> torch.Tensor:
     stride = max(1, tensor.numel() // SAMPLED_VALUES)
     while stride > 1 and math.gcd(stride, tensor.numel()) > 1:  # or it would miss whole columns
         stride += 1
+    # `reshape` would copy all of a tensor in another layout, such as channels-last.
+    if stride > 1 and is_ordinary(tensor) and tensor.itemsize > 1 and not tensor.is_contiguous():
+        positions = torch.arange(0, tensor.numel(), stride, device=tensor.device)
+        return tensor.detach().take(positions).cpu()
     return tensor.detach().reshape(-1)[::stride].to("cpu", copy=True)

@@ -1,6 +1,7 @@
 """The fast path for float32 on the CPU does what torch would, whatever the loop does to a model."""
 
 import contextlib
+import weakref
 
 import numpy as np
 import pytest
@@ -8,6 +9,7 @@ import torch
 from torch import nn
 
 from healmpi.peer.training.model.borrowed import BorrowedModel
+from healmpi.peer.training.model.vector.array_views import ArrayViews
 
 
 def network():
@@ -76,6 +78,42 @@ def test_a_span_follows_a_tensor_that_is_replaced_or_moved(change):
         assert model.read((0, 9)).tolist() == values_of(net)[:9].tolist()
         model.load(np.arange(9, dtype=np.float32))
     assert values_of(net)[:9].tolist() == [*range(9)]
+
+
+def test_the_tensors_of_a_span_are_looked_up_once_as_long_as_they_stay(monkeypatch):
+    net = network()
+    with after_a_step(net) as model:
+        model.read((0, 12))
+        monkeypatch.delattr(ArrayViews, "of")
+        model.load(np.arange(12, dtype=np.float32))
+        assert model.read((0, 12)).tolist() == [*range(12)]
+    assert values_of(net)[:12].tolist() == [*range(12)]
+
+
+def test_a_span_follows_a_tensor_that_moves_while_it_is_looked_up(monkeypatch):
+    net = network()
+    view_of = ArrayViews.of
+
+    def view_before_a_move(views, name, tensor):
+        monkeypatch.undo()
+        view = view_of(views, name, tensor)
+        tensor.data = torch.full((3, 3), 7.0)
+        return view
+
+    with after_a_step(net) as model:
+        monkeypatch.setattr(ArrayViews, "of", view_before_a_move)
+        model.read((0, 9))
+        assert model.read((0, 9)).tolist() == [7] * 9
+
+
+def test_the_former_memory_of_a_converted_model_is_freed():
+    net = network()
+    memory = weakref.ref(net[0][0].weight.untyped_storage())
+    with after_a_step(net) as model:
+        model.read((0, 9))
+        net.bfloat16()
+        model.read((0, 9))
+        assert memory() is None
 
 
 def test_a_tensor_can_still_grow():
