@@ -17,7 +17,7 @@ from torch.distributed.tensor import DTensor, Partial, Replicate, Shard, distrib
 
 from healmpi import Peer, UsageError
 from healmpi.peer.checkpoint.folder import read_latest
-from healmpi.peer.integrations.sites import commands, process_group, store_gather
+from healmpi.peer.integrations.sites import heartbeats, process_group, store_gather
 from healmpi.peer.integrations.sites.commands import CommandChannel, SiteModel
 from healmpi.peer.integrations.sites.parallelism import parallel_model_of
 from healmpi.peer.integrations.sites.process_group import Ranks, check_alone, default_group
@@ -201,7 +201,7 @@ def test_the_first_rank_sends_heartbeats_while_it_waits(monkeypatch):
         return wait_until(lambda: len(broadcasts) >= 6, 60, "three heartbeats")
 
     monkeypatch.setattr(distributed, "broadcast", counted)
-    monkeypatch.setattr(commands, "HEARTBEAT_INTERVAL_S", 0.005)
+    monkeypatch.setattr(heartbeats, "HEARTBEAT_INTERVAL_S", 0.005)
     results = on_ranks(lambda rank: CommandChannel(world()).together("close()", wait, True))
     assert results == [True, True]
 
@@ -454,9 +454,43 @@ def test_the_other_ranks_get_heartbeats_while_a_step_waits(site, monkeypatch):
             peer.step()
 
     monkeypatch.setattr(distributed, "broadcast", counted)
-    monkeypatch.setattr(commands, "HEARTBEAT_INTERVAL_S", 0.005)
+    monkeypatch.setattr(heartbeats, "HEARTBEAT_INTERVAL_S", 0.005)
     monkeypatch.setattr("healmpi.peer.session.Session.step", long_step)
     on_ranks(work)
+
+
+def test_quick_calls_share_a_thread_for_heartbeats(monkeypatch):
+    started = []
+    start = threading.Thread.start
+    monkeypatch.setattr(threading.Thread, "start", lambda one: (started.append(one), start(one)))
+    beats = heartbeats.Heartbeats()
+    begun = time.monotonic()
+    for _ in range(1000):
+        with beats.sending(lambda: None):
+            pass
+    intervals = (time.monotonic() - begun) / heartbeats.HEARTBEAT_INTERVAL_S
+    assert 1 <= len(started) <= 1 + intervals
+    wait_until(lambda: not started[-1].is_alive(), 60, "the end of the thread")
+
+
+def test_a_call_gets_heartbeats_after_a_pause_and_after_a_failed_one(monkeypatch):
+    sent = []
+
+    def send():
+        sent.append(threading.current_thread())
+        if len(sent) == 1:
+            raise RuntimeError("connection closed")
+
+    monkeypatch.setattr(heartbeats, "HEARTBEAT_INTERVAL_S", 0.005)
+    beats = heartbeats.Heartbeats()
+    for wanted in 1, 2, 2:
+        goal = len(sent) + wanted
+        with beats.sending(send):
+            wait_until(lambda goal=goal: len(sent) >= goal, 60, "the heartbeats")
+        count = len(sent)
+        wait_until(lambda: not sent[-1].is_alive(), 60, "the end of the thread")
+        assert len(sent) == count
+    assert len({*sent}) == 3
 
 
 def test_the_samples_of_all_ranks_are_checked_and_added(site):

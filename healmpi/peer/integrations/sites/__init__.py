@@ -1,6 +1,7 @@
 """A model that the ranks of a torch process group train together, seen as one vector.
 
 commands.py        the first rank reads and loads the model, by commands to the others
+heartbeats.py      keeps the others from timing out while it waits
 process_group.py   collectives on numpy arrays
 parallelism.py     finds out whether the model is replicated or sharded
 replicas.py        each rank has all of the model, as with DistributedDataParallel

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from torch import nn
 
+from healmpi.peer.integrations.sites.heartbeats import Heartbeats
 from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.replicas import Replicas
 from healmpi.peer.protocol.schema import SchemaMismatch
@@ -29,9 +30,6 @@ from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
     from healmpi.peer.integrations.sites.shards import Shards
-
-HEARTBEAT_INTERVAL_S = 0.5
-"""Time between heartbeats while the first rank waits for its team, or the group would time out."""
 
 CALLS = ("Peer(...)", "step()", "steps()", "global_model()", "close()")
 
@@ -80,6 +78,7 @@ class CommandChannel:
         self.parallel: Replicas | Shards | None = None
         self.has_stepped = False
         self.has_lost_rank = False
+        self._heartbeats = Heartbeats()
         self._call = 0
         self._result = b"null"
         self._lock = threading.Lock()  # no HEARTBEAT may come between a command and its data
@@ -99,7 +98,8 @@ class CommandChannel:
     def _lead(self, work: Callable[[], Any], may_wait: bool) -> None:
         self._is_in_command = False
         try:
-            with self._sending_heartbeats() if may_wait else contextlib.nullcontext():
+            heartbeats = self._heartbeats.sending(self._send_heartbeat)
+            with heartbeats if may_wait else contextlib.nullcontext():
                 result = json.dumps(work()).encode()
         except Exception as error:
             # Within a command, a rank has died, or all have met the same error.
@@ -130,24 +130,10 @@ class CommandChannel:
             yield
             self._is_in_command = False
 
-    @contextlib.contextmanager
-    def _sending_heartbeats(self) -> Iterator[None]:
-        is_over = threading.Event()
-
-        def repeat() -> None:
-            with contextlib.suppress(RuntimeError):  # the user's next command raises
-                self.ranks.select_device()
-                while not is_over.wait(HEARTBEAT_INTERVAL_S):
-                    with self.command(Command(Kind.HEARTBEAT)):
-                        pass
-
-        thread = threading.Thread(target=repeat, name="healmpi.Peer site", daemon=True)
-        thread.start()
-        try:
-            yield
-        finally:
-            is_over.set()
-            thread.join()  # the group's timeout ends its broadcast
+    def _send_heartbeat(self) -> None:
+        self.ranks.select_device()
+        with self.command(Command(Kind.HEARTBEAT)):
+            pass
 
     # The other ranks.
 
