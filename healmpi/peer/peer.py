@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from healmpi.learning.privacy.options import SAMPLE
 from healmpi.option_tables import File
 from healmpi.peer.arguments import Arguments
-from healmpi.peer.checkpoint.resume import Restart, position_as_json
+from healmpi.peer.checkpoint.resume import position_as_json
 from healmpi.peer.event_log import figures_of
 from healmpi.peer.integrations.site import Site
 from healmpi.peer.integrations.sites.process_group import check_alone, default_group
@@ -183,14 +183,6 @@ class Peer:
     @property
     def _session(self) -> Stage | Site:
         return self._course.session
-
-    @property
-    def _restart(self) -> Restart:
-        return self._session.status.restart
-
-    @property
-    def _is_open(self) -> bool:
-        return self._session.is_open
 
     def make_private(
         self, optimizer: Optimizer, loader: DataLoader[Any], *, loss_reduction: str = "mean"
@@ -487,10 +479,7 @@ class TrainerPeer(Peer):
     def __init__(self, model: nn.Module, resumed_stages: Sequence[int] = (), **arguments: Any):
         self._resumed_stages = resumed_stages
         super().__init__(model, **arguments)
-
-    @property
-    def course(self) -> Course:
-        return self._course
+        self.course = self._course
 
 
 class SharingPeer(TrainerPeer):

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import inspect
+import logging
 import math
+import traceback
 from collections.abc import Callable
 from functools import partial
 from typing import Any
@@ -15,11 +17,7 @@ from transformers import Trainer, TrainerCallback, TrainerControl, TrainerState,
 from healmpi.peer.integrations.sites.process_group import default_group
 from healmpi.peer.integrations.trainers.position import Epochs, Position, warn_of_lost_position
 from healmpi.peer.integrations.trainers.reporting import record_figures
-from healmpi.peer.integrations.trainers.schedule import (
-    GLOBAL_STEP,
-    count_of,
-    warn_of_own_schedule,
-)
+from healmpi.peer.integrations.trainers.schedule import GLOBAL_STEP, count_of
 from healmpi.peer.integrations.trainers.training import Training, counts_at
 from healmpi.peer.integrations.trainers.transformers_data import (
     TrainerData,
@@ -35,6 +33,13 @@ from healmpi.peer.integrations.trainers.transformers_schedule import (
 )
 from healmpi.peer.peer import Peer
 from healmpi.settings import UsageError
+
+LOG = logging.getLogger("healmpi.peer")
+
+OWN_SCHEDULE = (
+    "this trainer keeps its own schedule and end, and not the team's, since %s. If you want that, "
+    "give PeerCallback follow_team=False"
+)
 
 
 class PeerCallback(TrainerCallback):
@@ -143,7 +148,7 @@ class PeerCallback(TrainerCallback):
         training.plan(state.max_steps, is_shared)
         if obstacle:
             if self.follow_team:
-                warn_of_own_schedule(obstacle)
+                LOG.warning(OWN_SCHEDULE, obstacle)
             training.begin_again(epochs, obstacle)
         find_first_step = (lambda: 0) if obstacle else partial(self._data.restore, state)
         first_step = find_first_step()
@@ -245,10 +250,8 @@ class PeerCallback(TrainerCallback):
 
 def _calling_trainer() -> Any:
     """The nearest Trainer on the call stack. Callbacks are not given it."""
-    frame = inspect.currentframe()
-    while frame is not None:
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
         caller = frame.f_locals.get("self")
         if isinstance(caller, Trainer):
             return caller
-        frame = frame.f_back
     raise UsageError("PeerCallback is called by no Trainer of transformers; expected one")

@@ -66,6 +66,7 @@ class Loop:
     - guard: adds the noise of a private peer, which has only one fragment
     - clock_ns: measures how long averaging holds up the loop
     - global_step: as in `Peer`
+    - epoch: that of the team whose model it has, as in peer/shared_state.py
     - loads: how often values have been loaded into the model
     - is_interrupted: an exception has come while the model was being loaded or submitted
     - is_hurried: the last fragments wait for no sync request. Any thread may set it
@@ -95,7 +96,7 @@ class Loop:
         self.loads = 0
         self.is_interrupted = False
         self.is_hurried = False
-        self._team = 0
+        self.epoch = 0
         self._serial = 0
         self._cost_ns = 0
         self._has_diverged = False
@@ -111,12 +112,7 @@ class Loop:
 
     @property
     def is_in_team(self) -> bool:
-        return bool(self._team)
-
-    @property
-    def epoch(self) -> int:
-        """That of the team whose model it has, as in peer/shared_state.py."""
-        return self._team
+        return bool(self.epoch)
 
     @property
     def is_waiting(self) -> bool:
@@ -130,7 +126,7 @@ class Loop:
         The background thread may be in another team already.
         """
         others = self._shared.progress
-        if others.epoch == self._team:
+        if others.epoch == self.epoch:
             self._other_steps = others.steps
         return self._other_steps + self._shared.steps
 
@@ -262,7 +258,7 @@ class Loop:
     def _catch_up(self) -> None:
         """Skip the steps by which the fastest peer is ahead."""
         team = self._shared.progress
-        if team.epoch == self._team:
+        if team.epoch == self.epoch:
             change_at = self._shared.change_at  # the script may make its change in the step before
             goal = team.global_step if change_at is None else min(team.global_step, change_at - 1)
             self.global_step = max(self.global_step, goal)
@@ -392,7 +388,7 @@ class Loop:
         """Whether the background thread had seen the last update when it made this request."""
         return (
             sync_request is not None
-            and sync_request.epoch == self._team
+            and sync_request.epoch == self.epoch
             and sync_request.serial == self._serial
         )
 
@@ -455,14 +451,14 @@ class Loop:
     def _offers(self) -> dict[int, Offer]:
         """Enter a new team if there is one, and return `_new_offers`."""
         offers = [*self._shared.offers]
-        if offers and offers[0].epoch != self._team:
+        if offers and offers[0].epoch != self.epoch:
             self._enter(offers)
         return self._new_offers()
 
     def _new_offers(self) -> dict[int, Offer]:
         """The unseen offers of the loop's team by fragment, in round-robin order."""
         offers = [*self._shared.offers]
-        if not offers or offers[0].epoch != self._team:
+        if not offers or offers[0].epoch != self.epoch:
             return {}
         first = self._last_taken + 1
         order = [*range(first, len(offers)), *range(min(first, len(offers)))]
@@ -471,7 +467,7 @@ class Loop:
 
     def _has_trained_unseen(self) -> bool:
         """Whether the loop has changed the model in its team, and has submitted nothing there."""
-        if not self._team or self._serial or not self.unsent_steps:
+        if not self.epoch or self._serial or not self.unsent_steps:
             return False
         own = self._model.read(self._layout.fragments[0])
         return not np.array_equal(own, self._fragments[0].float_base)
@@ -481,7 +477,7 @@ class Loop:
             lost = "step is" if self.unsent_steps == 1 else f"{self.unsent_steps} steps are"
             LOG.warning("the last %s lost: another team has won before the hand-over", lost)
         self._fragments = [LoopFragment(offer.model, offer, self._shared.steps) for offer in offers]
-        self._team = offers[0].epoch
+        self.epoch = offers[0].epoch
         self.global_step = self._shared.progress.global_step
         self._serial = 0
         self._statistics = TeamStatistics(self._model, self._shared)
@@ -504,7 +500,7 @@ class Loop:
         if reset is None:
             return
         self._shared.reset = None
-        if reset.epoch == self._team:
+        if reset.epoch == self.epoch:
             self._statistics = TeamStatistics(self._model, self._shared)
             for index, fragment in enumerate(self._fragments):
                 fragment.base = self._load(index, reset.fragments[index], exactly=True)
@@ -617,7 +613,7 @@ class Loop:
         fragment = self._fragments[index]
         self._serial += 1
         update = Update(
-            epoch=self._team,
+            epoch=self.epoch,
             serial=self._serial,
             values=values,
             base=base,

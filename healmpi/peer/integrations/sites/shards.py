@@ -18,6 +18,7 @@ from healmpi.peer.integrations.sites.local_view import LocalView
 from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.sites.shard_layout import ShardLayout, Span, Stripe
 from healmpi.peer.protocol.records import split
+from healmpi.peer.protocol.schema import SHAPE
 from healmpi.peer.training.model.borrowed import BorrowedModel
 from healmpi.peer.training.model.carried.adapters import replaced_by
 from healmpi.peer.training.model.carried.carried_state import CarriedTensors
@@ -107,9 +108,7 @@ class Shards:
         return UsageError("model", type(self.module).__name__, why)
 
     def description(self) -> dict[str, str]:
-        shapes = {
-            f"the shape of {name}": str([*shape]) for name, (*_, shape) in self.places.items()
-        }
+        shapes = {SHAPE + name: str([*shape]) for name, (*_, shape) in self.places.items()}
         return shapes | self._carried.description()
 
     # All ranks call these together.

@@ -9,13 +9,9 @@ than planned.
 
 from __future__ import annotations
 
-import logging
 from typing import Any
 
 from healmpi.settings import UsageError
-
-LOG = logging.getLogger("healmpi.peer")
-
 
 PROGRESS, GLOBAL_STEP = "progress", "global_step"
 """The values of `count`."""
@@ -32,11 +28,3 @@ def count_of(follow_team: Any, count: Any) -> str:
     if count == GLOBAL_STEP and not follow_team:
         raise UsageError("count", count, "expected it only with follow_team=True")
     return count
-
-
-def warn_of_own_schedule(reason: str) -> None:
-    LOG.warning(
-        "this trainer keeps its own schedule and end, and not the team's, since %s. If you want "
-        "that, give PeerCallback follow_team=False",
-        reason,
-    )

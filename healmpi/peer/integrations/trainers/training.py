@@ -12,7 +12,6 @@ from torch import nn
 
 from healmpi.peer.checkpoint.migrations import in_first_training
 from healmpi.peer.checkpoint.resume import LONGEST_POSITION
-from healmpi.peer.integrations.sites.process_group import Ranks
 from healmpi.peer.integrations.trainers.output_folder import own_folder
 from healmpi.peer.integrations.trainers.position import (
     NO_SEED,
@@ -79,20 +78,19 @@ class Training:
         self.model = model
         self.follows_fastest = count == GLOBAL_STEP
         self.position = resumed or Position()
-        group = self.arguments["process_group"]
-        self._ranks = None if group is None else Ranks(group, model)
         self._reseeding = Reseeding()
         self._shared_plan = 0
         self._stretched_step = 0
         self.peer = TrainerPeer(model, **self.arguments)
         self.course = self.peer.course
+        self._in_site = self.course.session.in_site
         launch = launched()
         self.name = launch.name if launch else self._site
 
     def may_go_on(self, model: nn.Module, optimizer: Any) -> bool:
         """Whether the open peer fits a training that begins again after an exception."""
         earlier = self.arguments.get("optimizer")
-        if model is not self.model or earlier is None or not self.peer._is_open:
+        if model is not self.model or earlier is None or not self.course.session.is_open:
             return False
         return unwrapped(earlier)[-1] in unwrapped(optimizer)
 
@@ -111,7 +109,7 @@ class Training:
 
         - rank: the highest wins
         """
-        if self._ranks is None or self._ranks.is_first:
+        if self._in_site.rank == 0:
             LOG.info("the next stage has no steps: it gives all sites one model")
         skipped = "optimizer", "log", "stage", "resumed_stages"
         arguments = {name: one for name, one in self.arguments.items() if name not in skipped}
@@ -130,14 +128,14 @@ class Training:
 
     def exchange(self, value: Any) -> list[Any]:
         """The value of each rank."""
-        return [value] if self._ranks is None else self._ranks.exchange(value)
+        return self.course.session.exchange(value)
 
     # Files and figures.
 
     def own_folder(self, folder: str) -> str:
         """Where this site writes what its script wants in a folder."""
         own = folder
-        if self._ranks is None or self._ranks.is_first:
+        if self._in_site.rank == 0:
             own = own_folder(folder, self.name, is_restart=self.peer.global_step > 0)
             if own != folder:
                 LOG.info("another site writes in %s, so this one writes in %s", folder, own)
@@ -223,7 +221,7 @@ class Training:
         self._stretched_step = 0  # the position may know of a later end
 
     def _begin_without_position(self, epochs: Epochs) -> None:
-        restart = self.peer._restart
+        restart = self.course.session.status.restart
         given, *_ = self.exchange(int(self.arguments.get("progress") or 0))
         steps = max(restart.steps_without_position, given)
         if steps > 0 and epochs.limit is not None and math.isfinite(epochs.batches):
@@ -237,7 +235,8 @@ class Training:
         """In place of `restore`, for a trainer that makes all its steps again: say what that means."""
         if self.course.is_over:
             return
-        has_restarted = self.peer.position or self.peer._restart.steps_without_position
+        restart = self.course.session.status.restart
+        has_restarted = self.peer.position or restart.steps_without_position
         if has_restarted and self.team_step > 0 and not self.position.steps:
             LOG.warning(
                 "this site goes on from a model with %d steps, but begins its schedule and its "
@@ -259,7 +258,7 @@ class Training:
 
     def _may_have_returned(self) -> bool:
         """Whether the team has steps of a peer that has left. Only the first rank knows that."""
-        if self._ranks is not None and not self._ranks.is_first:
+        if self._in_site.rank > 0:
             return False
         members = self.peer.status()["members"]
         progress = max((member["progress"] for member in members), default=0)
@@ -275,7 +274,7 @@ class Training:
         - sizes: of its batches, in words
         - states: the `generator_states` from which the script draws this order, if it is the founder
         """
-        ranks = 1 if self._ranks is None else self._ranks.count
+        ranks = self._in_site.size
         batching, *_ = self.exchange(
             f"{epochs.batches} batches of {sizes} on {plural(ranks, 'rank')}"
         )

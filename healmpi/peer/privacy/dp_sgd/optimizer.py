@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import traceback
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple, Protocol
 
@@ -209,12 +210,10 @@ class PrivateOptimizer(DPOptimizer):
 
 def _scale_of_caller() -> float:
     """The scale of the calling GradScaler, which does not pass it after `unscale_`."""
-    frame = inspect.currentframe()
-    while frame is not None:
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
         caller = frame.f_locals.get("self")
         if isinstance(caller, torch.amp.GradScaler):
             return caller.get_scale()
-        frame = frame.f_back
     raise UsageError("a private step cannot find the scale of the loss; leave out `unscale_`")
 
 

@@ -29,6 +29,7 @@ from torch.overrides import TorchFunctionMode
 
 from healmpi.algorithms.codecs.changes import BFLOAT16, rebase
 from healmpi.peer.protocol import records
+from healmpi.peer.protocol.schema import SHAPE
 from healmpi.peer.training.model.carried.adapters import replaced_by
 from healmpi.peer.training.model.carried.buffer_roles import roles_of
 from healmpi.peer.training.model.carried.captured_state import CapturedState
@@ -265,9 +266,7 @@ class BorrowedModel:
 
     def description(self) -> dict[str, str]:
         """What must be the same in all models that are averaged, as texts by name."""
-        shapes = {
-            f"the shape of {name}": str([*shape]) for name, (*_, shape) in self.places.items()
-        }
+        shapes = {SHAPE + name: str([*shape]) for name, (*_, shape) in self.places.items()}
         return shapes | self._carried.description()
 
     def _carried_tensors(self) -> Mapping[str, torch.Tensor]:

@@ -12,12 +12,12 @@ from torch import nn
 
 from healmpi.files.nesting import parse_json
 from healmpi.peer.protocol import records
+from healmpi.peer.protocol.schema import SHAPE
 from healmpi.peer.training.model.carried import serialization
 from healmpi.peer.training.model.carried.carried_state import CarriedTensors
 
-SHAPE_OF = "the shape of "
 SPEC_PATTERN = re.compile(r"(?P<shape>\[[0-9, ]*\]) of (?P<dtype>\w+)")
-"""The keys and values of CarriedTensors.description."""
+"""The values of CarriedTensors.description."""
 
 
 class SavedTensors(nn.Module):
@@ -76,8 +76,8 @@ def _carried_blanks(description: Mapping[str, str]) -> dict[str, torch.Tensor]:
     """Tensors without memory that have the shapes and dtypes of the carried ones."""
     blanks = {}
     for key, text in description.items():
-        if key.startswith(SHAPE_OF) and (form := SPEC_PATTERN.fullmatch(text)):
-            name = key.removeprefix(SHAPE_OF)
+        if key.startswith(SHAPE) and (form := SPEC_PATTERN.fullmatch(text)):
+            name = key.removeprefix(SHAPE)
             try:
                 dtype = vars(torch)[form["dtype"]]
                 blanks[name] = torch.empty(parse_json(form["shape"]), dtype=dtype, device="meta")

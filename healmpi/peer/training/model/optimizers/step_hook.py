@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 import threading
+import traceback
 import weakref
 from collections.abc import Sequence
 from typing import Any, Protocol
@@ -76,10 +77,6 @@ def stepping_optimizers() -> list[Optimizer]:
 
     Wrappers such as Lookahead often skip `Optimizer.__init__`, and torch calls no hook for them.
     """
-    optimizers = []
-    frame = inspect.currentframe()
-    while frame is not None:
-        if frame.f_code.co_name == "step" and isinstance(frame.f_locals.get("self"), Optimizer):
-            optimizers.append(frame.f_locals["self"])
-        frame = frame.f_back
-    return optimizers
+    frames = (frame for frame, _ in traceback.walk_stack(inspect.currentframe()))
+    owners = (frame.f_locals.get("self") for frame in frames if frame.f_code.co_name == "step")
+    return [owner for owner in owners if isinstance(owner, Optimizer)]
