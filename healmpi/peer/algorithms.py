@@ -1,7 +1,5 @@
 """Which algorithms a peer can run, and which of their options."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import fields
 from typing import Any

@@ -1,7 +1,5 @@
 """The arguments of a Peer, and what the launcher adds to them."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from healmpi.peer.launch.settings import Launch

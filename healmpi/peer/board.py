@@ -3,8 +3,6 @@
 The background thread carries it in the progress table (protocol/membership/progress_table.py).
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NamedTuple, SupportsFloat

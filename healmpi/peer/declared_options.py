@@ -7,8 +7,6 @@ Most of them are options of a run too, and take their type and limits from its s
 (config/protocol/sections.py). A declaration here says only what differs in a Peer.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 Only its first trial differs: whatever its number, it lies in the folder itself.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -13,8 +13,6 @@ rounds with `--checkpoint-every 0.5` and two peers on loopback:
 Each further peer has changes under way. Frozen parameters count only if a loop changes them.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from healmpi.config.protocol.catalogue import ALGORITHMS, AVERAGES, RULES, TOPOLOGIES

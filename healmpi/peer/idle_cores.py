@@ -1,7 +1,5 @@
 """How many of this process's cores have had nothing to do lately."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The background thread of a peer or hub: it drives a member with the real clocks and transport."""
 
-from __future__ import annotations
-
 import random
 import threading
 import time

@@ -1,7 +1,5 @@
 """Checks the options of a Peer (declared_options.py), and makes its plan from them."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Mapping

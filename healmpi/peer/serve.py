@@ -4,8 +4,6 @@ Unless it follows its team, it goes on in the last stage that has a checkpoint. 
 steps binds it only while it runs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import gc

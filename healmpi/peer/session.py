@@ -1,7 +1,5 @@
 """One process as a member of a team: from joining, over its steps, to leaving (peer/peer.py)."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import functools

@@ -13,8 +13,6 @@ Two counters tell stale entries from current ones:
 - serial: the number of an update in that team, from 1; elsewhere the last that the thread has seen
 """
 
-from __future__ import annotations
-
 import math
 import queue
 import threading

@@ -5,8 +5,6 @@ down the peers of this process and then sends the signal again. The second signa
 handler, or ends the process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """How a team is doing, as one member knows it: for `Peer.status` and `healmpi status`."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """What follows from the options `rule.step` and `rule.control_variates` (docs/teams.md)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from healmpi.peer.declared_options import AUTO, CONTROL_VARIATES, MEAN, SCALED, STEP, Table

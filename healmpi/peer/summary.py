@@ -1,7 +1,5 @@
 """The lines at the end of a training, which say what each machine has added."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from healmpi.peer.board import Contribution

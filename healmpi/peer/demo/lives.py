@@ -1,7 +1,5 @@
 """The processes of the demo. None of them outlives the one that has started it."""
 
-from __future__ import annotations
-
 import multiprocessing
 import os
 import signal

@@ -1,7 +1,5 @@
 """The training loops of the demo: that of a peer, and that of one process alone."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -1,7 +1,5 @@
 """Draws the loss of the demo's peers beside that of the process alone."""
 
-from __future__ import annotations
-
 from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from matplotlib.lines import Line2D

@@ -1,7 +1,5 @@
 """What happens in the demo: one peer is killed and returns, and then all of them."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import socket

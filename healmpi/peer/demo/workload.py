@@ -1,7 +1,5 @@
 """A transformer with 31,000 parameters that predicts letters of Shakespeare, and its data."""
 
-from __future__ import annotations
-
 import functools
 import gzip
 import importlib.resources

@@ -1,7 +1,5 @@
 """Makes a Lightning trainer a peer, with one process or with several (docs/sites.md)."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from functools import partial

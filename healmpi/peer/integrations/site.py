@@ -7,8 +7,6 @@ A step in which nothing is due costs one small broadcast. Waiting for the team m
 the group's timeout. An error of the first rank's peer, such as a refusal, is raised on all ranks.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

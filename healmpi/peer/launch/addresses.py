@@ -1,7 +1,5 @@
 """This machine's addresses, and whether a peer can listen there."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

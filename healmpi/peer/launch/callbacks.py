@@ -1,7 +1,5 @@
 """Makes the trainer of a launched script a peer, unless the script has seen to that itself."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from importlib import import_module

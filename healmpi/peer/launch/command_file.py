@@ -3,8 +3,6 @@
 It has only digests and the names of options and files, since an argument may be a secret.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import hashlib

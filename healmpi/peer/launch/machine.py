@@ -1,7 +1,5 @@
 """Founds a team or reads its file, and chooses the settings of this machine's peers."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -3,8 +3,6 @@
 Members answer a caller that listens by calling its address. So such an answer shows an open port.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

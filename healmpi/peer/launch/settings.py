@@ -4,8 +4,6 @@ The settings travel in an environment variable, which has the path of the key an
 Peer answers in a file.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -4,8 +4,6 @@ Each script has a session of its own. So a terminal's Ctrl-C reaches it once, th
 a second one would cut its last save short.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

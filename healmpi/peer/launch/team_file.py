@@ -1,7 +1,5 @@
 """The file with a team's key and addresses (docs/formats.md). No message shows its contents."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """The differential privacy budget of a peer, and the file that keeps it over restarts."""
 
-from __future__ import annotations
-
 import bisect
 import json
 import math

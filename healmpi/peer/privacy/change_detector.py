@@ -1,7 +1,5 @@
 """Notices when a private model changes without noise."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from torch import nn

@@ -1,7 +1,5 @@
 """Where a private peer keeps its spent budget unless `spent` names a file."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -4,8 +4,6 @@ By its count alone, the next training would get the result of one that was left 
 peer stores where in the script each stage was begun (docs/formats.md).
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import inspect

@@ -5,8 +5,6 @@ and drop their steps until their own scripts make the change. So do restarts and
 meet in the next stage, whose counts go on from that step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

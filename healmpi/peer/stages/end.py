@@ -1,7 +1,5 @@
 """The record of a stage's end (docs/formats.md)."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """What stands in for the Session of a stage that has ended. It has the result, and no team."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import secrets

@@ -1,7 +1,5 @@
 """Saves and sets a script's random numbers: those of Python, numpy and torch, and given generators."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import random

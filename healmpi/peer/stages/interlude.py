@@ -5,8 +5,6 @@ A daemon thread listens at the peer's address until the process ends, or a stage
 stage may be in another process of the script, so a file beside the launcher's report is the signal.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

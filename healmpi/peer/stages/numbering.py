@@ -5,8 +5,6 @@ shell script or a trainer may make each training in another process. Otherwise i
 process, and to the arguments that name the peer and its team.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import multiprocessing

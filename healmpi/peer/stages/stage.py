@@ -1,7 +1,5 @@
 """One stage in one process: a Session while its team trains, and its result once it has ended."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import logging

@@ -8,8 +8,6 @@
 Hubs use this module, so it imports no torch.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import json

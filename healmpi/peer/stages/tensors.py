@@ -1,7 +1,5 @@
 """Notices that a script has begun to train tensors which its stage does not average."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ A loop calls accelerate's optimizer after each micro-batch, and `sync_gradients`
 was an update. The flag is the same on all ranks, even if a GradScaler skips the update on some.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from healmpi.peer.training.model.optimizers.optimizers import unwrapped

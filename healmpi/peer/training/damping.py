@@ -7,8 +7,6 @@ What is left out stays in the fragment's base, so the next load makes up for it.
 every step in full.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

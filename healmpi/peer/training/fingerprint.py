@@ -9,8 +9,6 @@ A second difference needs four readings, so the model is read in three more step
 digits. On a GPU, each reading waits for the device.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 from collections.abc import Iterator

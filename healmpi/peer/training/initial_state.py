@@ -1,7 +1,5 @@
 """Describes the user's model to the protocol, and fits a checkpoint to that model."""
 
-from __future__ import annotations
-
 import logging
 import operator
 from typing import Any

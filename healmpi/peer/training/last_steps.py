@@ -7,8 +7,6 @@ Only the loop's thread reads the tensors, except for the last save: another thre
 step follows a signal in time, or if another rank of the site has had an error.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

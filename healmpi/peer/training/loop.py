@@ -7,8 +7,6 @@ only to join, to end, and after a request that says so or leaves it to wait_budg
 has the states of a fragment, and peer/shared_state.py what the two threads exchange.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

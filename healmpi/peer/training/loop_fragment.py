@@ -6,8 +6,6 @@
 A signal's handler may close the peer anywhere inside a step, so each event can meet each state.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ later. But random augmentations and masks make batches of the same samples diffe
 known to read its data set in order, a few samples with fixed random numbers stand for it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import io
 import itertools

@@ -6,8 +6,6 @@ different ones. So the ranks of a site still agree wherever they did, as they mu
 permutation. The old values themselves have no effect.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import random

@@ -5,8 +5,6 @@ in an order of its own. After each epoch a peer moves on to the next peer's slot
 left to a slow peer for good.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable, Iterator

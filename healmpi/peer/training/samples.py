@@ -1,7 +1,5 @@
 """The number of samples that a loop reports with each step."""
 
-from __future__ import annotations
-
 import numbers
 from typing import Any
 

@@ -9,8 +9,6 @@ Others are missing if the peer's share has risen, or if their count of steps sta
 late, so an offset counts only once the others have reported further steps.
 """
 
-from __future__ import annotations
-
 import logging
 from typing import NamedTuple
 

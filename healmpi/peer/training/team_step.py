@@ -1,7 +1,5 @@
 """Fits the steps of a loop's optimizers to its team, as protocol/averaging/step_tuning.py asks."""
 
-from __future__ import annotations
-
 import logging
 
 from healmpi.peer.protocol.layout import Layout

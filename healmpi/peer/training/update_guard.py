@@ -1,7 +1,5 @@
 """What the loop of a private peer needs of its guard (privacy/guard.py)."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from typing import Protocol
 

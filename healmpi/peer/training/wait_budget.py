@@ -4,8 +4,6 @@ Each peer decides for itself. One that waits makes its next step from the team's
 the last to submit, so it falls into step with the others whether they wait or not.
 """
 
-from __future__ import annotations
-
 WAITING_PART = 0.07
 """Each step earns this part of its time for waits."""
 

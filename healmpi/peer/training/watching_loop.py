@@ -1,7 +1,5 @@
 """The loop of a peer whose key has the role `watch`. It loads each download whole, in one step."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 They share their memory with the DTensors, so a BorrowedModel of the view reads and changes those.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from torch import nn

@@ -3,8 +3,6 @@
 Each wait ends at the group's own timeout, or when a rank's process ends; torch raises then.
 """
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """A model of which each rank has a whole copy. The loop keeps the copies equal, as DDP does."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from healmpi.peer.integrations.sites.process_group import Ranks

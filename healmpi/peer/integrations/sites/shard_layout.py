@@ -5,8 +5,6 @@ A rank holds the same columns of each row. So its values keep their order, and t
 the whole vector are a span of its own vector too.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

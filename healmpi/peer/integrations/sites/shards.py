@@ -4,8 +4,6 @@ To the team it looks like the whole model, so peers may cut it in different ways
 Buffers are whole on each rank, and those of the first one count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 

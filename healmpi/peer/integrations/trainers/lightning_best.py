@@ -1,7 +1,5 @@
 """Gives all sites one best checkpoint, since a script may test it or train on from it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Reads and sets the counters of a Lightning trainer's loops."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

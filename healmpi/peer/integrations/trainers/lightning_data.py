@@ -4,8 +4,6 @@ A pass is an epoch unless the epochs follow a team. Then it goes on over an epoc
 slow site too gets to its last samples. After a restart, it goes on at the site's position.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from operator import itemgetter

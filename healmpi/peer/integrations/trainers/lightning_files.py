@@ -1,7 +1,5 @@
 """Gives a Lightning trainer folders of its own, where another site has those of its script."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

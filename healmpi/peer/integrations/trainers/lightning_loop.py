@@ -6,8 +6,6 @@ made is *skipped*: it is counted, and has no batch. A site whose epochs are shor
 makes *extra* steps, which have a batch, and do not move the epoch or the schedulers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ Such a module steps its optimizers and schedulers when it likes. So each skipped
 of the steps in the batches that the site has made. An epoch's last batch often has further ones.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Callable

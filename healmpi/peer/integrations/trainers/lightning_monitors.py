@@ -5,8 +5,6 @@ The notes are often newer than the peer's checkpoint. While the site makes those
 callback that has judged them stays silent.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from functools import partial

@@ -4,8 +4,6 @@ The first that comes to a folder locks it until its process ends. Each other sit
 of its own inside, `_peers/NAME`. A push to the Hugging Face Hub leaves out names that begin so.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re

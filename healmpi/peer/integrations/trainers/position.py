@@ -1,7 +1,5 @@
 """How far a site is in its data. Its own checkpoints and those of its trainer keep that."""
 
-from __future__ import annotations
-
 import logging
 import math
 from typing import Any, NamedTuple

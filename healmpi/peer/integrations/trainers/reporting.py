@@ -1,7 +1,5 @@
 """Passes a trainer's figures on to the peer."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any

@@ -7,8 +7,6 @@ A site learns of the others' steps only after they are submitted, so a team may 
 than planned.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from healmpi.settings import UsageError

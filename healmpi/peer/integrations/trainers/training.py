@@ -1,7 +1,5 @@
 """One training of a callback: its peer, its step in the team's plan, and its position."""
 
-from __future__ import annotations
-
 import logging
 import math
 import socket

@@ -3,8 +3,6 @@
 The Trainer would compute that position from its `global_step`, which may count the whole team.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Callable, Iterator

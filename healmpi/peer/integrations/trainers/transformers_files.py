@@ -1,7 +1,5 @@
 """Where a Hugging Face Trainer writes, and whether it pushes. This holds after `train` too."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -5,8 +5,6 @@ Nothing is evaluated or saved again up to that step. So no patience counts twice
 checkpoint keeps the weights that have earned its metric.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import os

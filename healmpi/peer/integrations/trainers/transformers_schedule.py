@@ -5,8 +5,6 @@ also if the site makes several for it. Steps that came before the start are skip
 Of the logs, evaluations and saves that fall due in a jump, only the last of each kind is made.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import math

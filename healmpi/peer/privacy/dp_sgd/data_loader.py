@@ -1,7 +1,5 @@
 """A loader with Poisson sampling, which remembers the batches that no step has used yet."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Collection, Iterator
 from operator import length_hint

@@ -1,7 +1,5 @@
 """Hooks on the user's layers that a copy of the model does not inherit."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any

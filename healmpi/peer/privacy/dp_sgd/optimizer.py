@@ -1,7 +1,5 @@
 """The optimizer of a private Peer: it clips, adds noise, and then calls the user's optimizer."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import traceback

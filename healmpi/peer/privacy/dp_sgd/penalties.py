@@ -8,8 +8,6 @@ holds a weight may meet them only as a summand of the loss.
 What leaves torch and comes back, as through `item`, `len` or numpy, is not followed.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -3,8 +3,6 @@
 It records the forward calls of the first steps, and replays them (learning/privacy/trial.py).
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections import Counter

@@ -11,8 +11,6 @@ The carried state is what newcomers and checkpoints get beside the vector, and i
 integer buffers, frozen parameters that have changed, and the extra states of layers.
 """
 
-from __future__ import annotations
-
 import bisect
 import copy
 import logging

@@ -1,7 +1,5 @@
 """The state of the layers in `model.local`, which only their own peer saves (docs/formats.md)."""
 
-from __future__ import annotations
-
 import contextlib
 import zlib
 from collections.abc import Callable, Container, Sequence

@@ -7,8 +7,6 @@ An average replaces the batches since its submission, so the team's statistics l
 lose these batches too. Otherwise that lag would look like a difference in the data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ A loop may also load a checkpoint, and train on from there. That shows as a leap
 step and the optimizer's next one. So a loop without a torch optimizer is not checked for that.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import deque

@@ -4,8 +4,6 @@ peft trains a copy of each layer in `modules_to_save`, and keeps the original be
 new head has random values, which differ between peers and change no result.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

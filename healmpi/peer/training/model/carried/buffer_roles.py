@@ -4,8 +4,6 @@ That depends on their values and shapes when a training begins: a fresh quantiza
 infinite or empty, and one from a checkpoint is not. So a later peer follows its team's description.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ is recorded. So the loop captures the state when it submits its weights, and new
 checkpoints get that, also while the loop pauses. A large state is captured less often.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Protocol

@@ -5,8 +5,6 @@ the loop has changed, such as a moving average. Each becomes a numbered record: 
 sorted names, then its bytes. The named records of dynamic_state.py come before these.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 import struct

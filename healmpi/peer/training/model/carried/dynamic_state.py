@@ -6,8 +6,6 @@ never averaged. They are copied whenever the loop submits an update, since the b
 could meet a buffer while it is resized, and must not call the user's code.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 from collections.abc import Collection, Mapping

@@ -3,8 +3,6 @@
 A script that takes the labels from a `set`, or in the order of its data, has other numbers on each machine.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The configuration of a Hugging Face model, with which a checkpoint becomes a folder for it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """The named tensors of a team's model, rebuilt from a checkpoint without the model's code."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 A line of JSON describes the value, and the bytes of its tensors follow in their order.
 """
 
-from __future__ import annotations
-
 import io
 import json
 from collections import OrderedDict

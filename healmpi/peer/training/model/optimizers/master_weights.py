@@ -3,8 +3,6 @@
 A master is a tensor of the parameter's size, or a stretch of a flat buffer for many parameters.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

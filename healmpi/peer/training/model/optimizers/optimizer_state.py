@@ -4,8 +4,6 @@ Lookahead keeps slow weights there, schedule-free methods their `z`, and some op
 copy. Weights must move with the model, and moments must not.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

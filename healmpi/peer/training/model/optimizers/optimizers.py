@@ -3,8 +3,6 @@
 Only the second case needs torch's global hook, and a search through the garbage collector.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any
 

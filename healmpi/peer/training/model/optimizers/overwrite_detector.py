@@ -9,8 +9,6 @@ So with `wait=True`, a loop that seems to undo averages gets a few of them one s
 torch's own optimizers never cause this.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

@@ -4,8 +4,6 @@ What a step does to the parameter is judged by a sample of its values, so no cop
 Change and samples are in host memory, wherever the parameter is.
 """
 
-from __future__ import annotations
-
 import math
 import mmap
 

@@ -4,8 +4,6 @@ There is only one global hook. torch walks its hooks without a lock, so adding o
 one would raise in a step that another thread is making.
 """
 
-from __future__ import annotations
-
 import inspect
 import threading
 import traceback

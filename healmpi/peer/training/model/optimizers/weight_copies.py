@@ -15,8 +15,6 @@ repaired. Until a step has shown which case holds, the change is kept (pending_c
 one model. A loop that undoes its loads all the same gets a warning (overwrite_detector.py).
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

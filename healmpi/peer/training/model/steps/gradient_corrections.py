@@ -1,7 +1,5 @@
 """A loop's part in control variates (round/control_variates.py): two copies of its gradients."""
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field

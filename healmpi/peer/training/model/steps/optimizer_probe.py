@@ -4,8 +4,6 @@ Class and keys do not tell: a hand-written Muon has those of SGD. So a twin of t
 some steps on tiny tensors. It shares no object with the original that a step could change.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import enum

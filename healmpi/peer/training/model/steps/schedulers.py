@@ -7,8 +7,6 @@ A restart must know a scheduler's pace before its first step. So that is one cal
 loop with another pace is refused as soon as that shows.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import math

@@ -4,8 +4,6 @@ That happens inside the optimizer's `step`, and after its closure. So the loop h
 unscaled the gradients, and it and its scheduler see only their own rate.
 """
 
-from __future__ import annotations
-
 import math
 import weakref
 from collections.abc import Callable, Mapping

@@ -7,8 +7,6 @@ straggler has made a few steps.
 With the plain mean, only newcomers get it, and only with optimizer_probe.py's TORCH_ADAMS.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Iterable, Mapping
 from typing import Any

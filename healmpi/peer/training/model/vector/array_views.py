@@ -5,8 +5,6 @@ a tensor. `Tensor.numpy` is of no use here: after it, torch refuses to resize th
 which FSDP and quantization observers do.
 """
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Values count in the order of `flatten`, whatever the layout in memory. A stretch
 end of one row, some whole rows, and the beginning of another.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """This rank's part of a sharded tensor (DTensor), as an ordinary parameter with the same memory."""
 
-from __future__ import annotations
-
 import weakref
 from typing import Any
 

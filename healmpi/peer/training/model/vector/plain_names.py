@@ -4,8 +4,6 @@ torch.compile, DistributedDataParallel, DataParallel and activation checkpointin
 into the names of what they wrap. A plain name has none of these words.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase

@@ -7,8 +7,6 @@ Weights in bfloat16 are copied as they are. Sites, private peers, and fragments 
 or mixed types cannot use `rebase`, and so take a slower path.
 """
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import numpy as np

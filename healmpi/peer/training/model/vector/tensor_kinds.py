@@ -1,7 +1,5 @@
 """Which tensors can be read and written as plain memory."""
 
-from __future__ import annotations
-
 import torch
 from torch import nn
 
