@@ -193,7 +193,10 @@ class Pooled(Layer):
         torch.sum(gradient, 1, out=of_bias)
         gradient = self._unpool(gradient, pooled)
         self._to_weights(gradient @ patches.t(), of_weight)
-        return gradient if self._first else self._put_together(kernels.t() @ gradient, x, out)
+        if self._first:
+            return gradient
+        # The patches are still in the processor's cache, which new memory would not be.
+        return self._put_together(torch.mm(kernels.t(), gradient, out=patches), x, out)
 
     def _put_together(
         self, patches: torch.Tensor, x: torch.Tensor, out: torch.Tensor
@@ -261,10 +264,9 @@ class MaxPooled(Pooled):
 
     def _unpool(self, gradient: torch.Tensor, kept: Sequence[torch.Tensor]) -> torch.Tensor:
         four, pairs = kept
-        of_pairs, of_four = torch.empty_like(pairs), torch.empty_like(four)
-        _divide_gradient(gradient, pairs[0], pairs[1], of_pairs[0], of_pairs[1])
-        _divide_gradient(of_pairs, four[:, 0], four[:, 1], of_four[:, 0], of_four[:, 1])
-        return of_four.view(4 * self._out, -1)
+        _divide_gradient(gradient, *pairs.unbind())
+        _divide_gradient(pairs, *four.unbind(1))
+        return four.view(4 * self._out, -1)
 
     def _to_weights(self, gradient: torch.Tensor, place: torch.Tensor) -> None:
         four = self._at_places(gradient)
@@ -290,14 +292,7 @@ class AveragePooled(Pooled):
         place.copy_(avg_pool2d(kernels, 2, stride=1))
 
 
-def _divide_gradient(
-    gradient: torch.Tensor,
-    one: torch.Tensor,
-    other: torch.Tensor,
-    to_one: torch.Tensor,
-    to_other: torch.Tensor,
-) -> None:
-    """Pass a maximum's gradient to the larger of two values, and to the first if they are equal."""
-    torch.ge(one, other, out=to_one)
-    to_one *= gradient
-    torch.sub(gradient, to_one, out=to_other)
+def _divide_gradient(gradient: torch.Tensor, one: torch.Tensor, other: torch.Tensor) -> None:
+    """Replace two values with their gradients: the larger one, or else the first, gets all."""
+    one.ge_(other).mul_(gradient)
+    torch.sub(gradient, one, out=other)

@@ -28,10 +28,10 @@ class Block(nn.Module):
         self.conv2, self.bn2 = convolution(outside, outside), norm(outside)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
-        out = self.bn2(self.conv2(torch.relu(self.bn1(self.conv1(x)))))
+        out = self.bn2(self.conv2(self.bn1(self.conv1(x)).relu_()))
         if self.added:
             x = nn.functional.pad(x[:, :, ::2, ::2], (0, 0, 0, 0, self.added // 2, self.added // 2))
-        return torch.relu(out + x)
+        return out.add_(x).relu_()
 
 
 class MeanOfPixels(nn.Module):
