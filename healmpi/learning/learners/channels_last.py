@@ -100,6 +100,23 @@ def works(flat: FlatModel, x: torch.Tensor, sizes: Collection[int]) -> bool:
     return True
 
 
+def keeps_samples_apart(flat: FlatModel, x: torch.Tensor) -> bool:
+    """Whether an evaluation gives the same tensor for these samples together and in two parts."""
+    # With other scales, no statistic of the samples is the same in both parts.
+    x = x * torch.linspace(0.5, 2, len(x)).view(-1, 1, 1, 1)
+    network, start = ChannelsLast(flat), flat.vector.clone()
+    flat.module.eval()
+    with global_generators.isolated(), torch.no_grad():
+        global_generators.seed_all(0)
+        try:
+            together = network(x)
+            apart = torch.cat([network(part) for part in x.tensor_split(2)])
+        except Exception, SystemExit:
+            return False
+    is_same = _are_close(_copies([apart]), _copies([together]), OUTPUT_TOLERANCE)
+    return is_same and torch.equal(flat.vector, start)
+
+
 def _pass(
     flat: FlatModel, network: Network, x: torch.Tensor
 ) -> tuple[list[torch.Tensor], list[torch.Tensor]]:
@@ -109,8 +126,9 @@ def _pass(
         # Any other object could hide feature maps from `ChannelsLast`. It has no `detach`, and fails.
         outputs = [leaf for leaf in tree_leaves(network(x)) if leaf is not None]
     # A random direction stands for the loss, since a custom task may depend on the rank's data.
-    if learnt := [output for output in outputs if output.requires_grad]:
-        torch.autograd.backward(learnt, [torch.randn(output.shape) for output in learnt])
+    # Passed as a gradient, it would make torch import sympy, which takes a second.
+    losses = [(output * torch.randn(output.shape)).sum() for output in outputs]
+    torch.autograd.backward([loss for loss in losses if loss.requires_grad])
     values = [*outputs, flat.vector[len(flat.gradient) :]]
     gradients = [parameter.grad for parameter in flat.trainable if parameter.grad is not None]
     return _copies(values), _copies(gradients)

@@ -27,7 +27,7 @@ import torch
 from healmpi import streams
 from healmpi.datasets import lazy_rows
 from healmpi.datasets.targets import IGNORED
-from healmpi.learning import cross_entropy, wide_perceptron
+from healmpi.learning import cross_entropy, pooling_first, wide_perceptron
 from healmpi.learning.convolutions import WithoutAutograd
 from healmpi.learning.learners import (
     channels_last,
@@ -65,13 +65,16 @@ from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text
 
 FORWARD_BATCH = 100
-"""Samples that pass through a shipped network at a time in an evaluation.
+"""Samples that pass through a network at a time in an evaluation, if it keeps them apart.
 
 With 100, the values between its layers fit into the processor's cache.
 """
 
 MOST_EXCHANGED_OUTPUTS = 2**18
 """Ranks that divide an evaluation exchange at most so many outputs of a model, 1 MB."""
+
+TRIED_APART = 8
+"""Samples with which a trial finds out whether a custom network keeps them apart."""
 
 GATHERED_BATCHES = 8
 """Number of training batches whose samples are copied in one call."""
@@ -175,9 +178,12 @@ class SerialLearner(Learner):
         if is_wide and self.task.is_classification and is_plain and not self._has_ignored:
             self._gradient_of = functools.partial(wide_perceptron.backward, module)
         self._channels_last = channels_last.ChannelsLast(self.flat)
-        if self._suits_channels_last(given.sizes):
-            self.memory_format = CHANNELS_LAST
-            self.model_hashes |= {"the memory format that suits it": CHANNELS_LAST}
+        self._splits_batches = not self._custom
+        # vmap and the hooks of DP-SGD have their own ways through a convolution.
+        is_serial = self.kind == "serial" and self.privacy.unit != SAMPLE
+        if is_serial and model.may_convolve and settings.device == "cpu":
+            pooling_first.reorder(module)
+            self._choose_memory_format(given.sizes)
 
     def keep_share(self) -> None:
         super().keep_share()
@@ -236,22 +242,26 @@ class SerialLearner(Learner):
         global_generators.seed_all(1, self._device.type == "cuda")
         self._by_autograd(*self._tensors(*trial_samples(data, count)))
 
-    def _suits_channels_last(self, sizes: Mapping[int, int]) -> bool:
-        """Whether the network is faster with channels last, and works. All ranks find the same."""
+    def _choose_memory_format(self, sizes: Mapping[int, int]) -> None:
+        """Choose channels last if the network gains and works with it. All ranks find the same."""
         settings, data = self._settings, self.dataset
-        # vmap and the hooks of DP-SGD have their own ways through a convolution.
-        is_plain = self.kind == "serial" and self.privacy.unit != SAMPLE
-        is_allowed = settings.memory_format != CONTIGUOUS and settings.device == "cpu"
-        if not (is_plain and is_allowed and self._model.may_convolve):
-            return False
-        if not channels_last.gains(self.flat.module, data.input_shape):
-            return False
-        if not self._custom:
-            return True
-        batches = model_checks.batches(sizes, settings.batch_size, settings.local_steps)
-        counts = {batch.size for batch in batches}
-        flat = FlatModel(self._build(streams.whole(self._seed, "init common")), self._unused)
-        return channels_last.works(flat, self._tensors(*trial_samples(data, max(counts))).x, counts)
+        gains = channels_last.gains(self.flat.module, data.input_shape)
+        if settings.memory_format == CONTIGUOUS or not gains:
+            return
+        if self._custom:
+            batches = model_checks.batches(sizes, settings.batch_size, settings.local_steps)
+            counts = {batch.size for batch in batches}
+            x = self._tensors(*trial_samples(data, max(*counts, TRIED_APART))).x
+            flat = FlatModel(self._build(streams.whole(self._seed, "init common")), self._unused)
+            if not channels_last.works(flat, x, counts):
+                return
+            self._splits_batches = channels_last.keeps_samples_apart(flat, x[:TRIED_APART])
+        self.memory_format = CHANNELS_LAST
+        found = f"{CHANNELS_LAST}, {self._splits_batches}"
+        self.model_hashes = {
+            **self.model_hashes,
+            "the result of its trial with channels last": found,
+        }
 
     def _find_logits(self, sizes: Mapping[int, int]) -> probabilities.Logits:
         """Try whether a custom network returns probabilities. All ranks find the same."""
@@ -637,10 +647,10 @@ class SerialLearner(Learner):
         return self._tensors(self._test_rows(x, part), y[part])
 
     def _outputs(self, x: torch.Tensor) -> torch.Tensor:
-        if self._custom:
-            return self.logits.in_evaluation(self._forward(x))
-        parts = [self._forward(part) for part in x.split(FORWARD_BATCH)]
-        return parts[0] if len(parts) == 1 else torch.cat(parts)
+        # A custom network in the usual format keeps the bits that it has with whole batches.
+        in_parts = self._splits_batches if self.memory_format == CHANNELS_LAST else not self._custom
+        parts = [self._forward(part) for part in (x.split(FORWARD_BATCH) if in_parts else [x])]
+        return self.logits.in_evaluation(parts[0] if len(parts) == 1 else torch.cat(parts))
 
     def _forward(self, x: torch.Tensor) -> Any:
         if self.memory_format == CHANNELS_LAST:

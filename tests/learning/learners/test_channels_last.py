@@ -26,10 +26,10 @@ SIDE, WIDTH, CLASSES = 6, 16, 3
 USUAL = "learner.memory_format=contiguous"
 
 
-def images(channels=3):
+def images(channels=3, count=40):
     rng = np.random.default_rng(1)
-    x = rng.standard_normal((40, channels, SIDE, SIDE), np.float32)
-    y = np.arange(40) % CLASSES
+    x = rng.standard_normal((count, channels, SIDE, SIDE), np.float32)
+    y = np.arange(count) % CLASSES
     return Dataset("images", x, y, x, y, CLASSES, x.shape[1:], np.array(0.0), np.array(1.0))
 
 
@@ -184,6 +184,24 @@ def test_a_view_in_a_branch_that_the_trial_misses_is_computed_in_the_usual_forma
     taken.clear()
     np.testing.assert_allclose(trained(learner, cycles=30), expected, atol=1e-4)
     assert taken[:2] == [False, True]
+
+
+def centred(network, features):
+    return (features - features.mean(0)).flatten(1)
+
+
+@pytest.mark.parametrize(("flatten", "parts"), [(flattened, [100, 100, 50]), (centred, [250])])
+def test_an_evaluation_is_split_unless_the_network_mixes_samples(flatten, parts):
+    data = images(count=250)
+    learner, seen = learner_of(lambda: Net(flatten), data), []
+    network = learner.flat.module
+    network.register_forward_pre_hook(lambda network, inputs: seen.append(len(inputs[0])))
+    (found,) = learner.evaluate([learner.initial(0)])
+    assert (learner.memory_format, seen) == ("channels-last", parts)
+    loss = nn.functional.cross_entropy(
+        network(torch.tensor(data.test_x)), torch.tensor(data.test_y)
+    )
+    assert found.loss == pytest.approx(loss.item(), rel=1e-5)
 
 
 def test_vmap_and_dp_sgd_keep_the_usual_format():
