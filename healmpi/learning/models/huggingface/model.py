@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
+from healmpi.datasets.padding import NOT_IN_LAZY_TOKENS
 from healmpi.datasets.pretrained_folders import ADAPTER_CONFIG, Folder
 from healmpi.learning.model import Model, logits_of
 from healmpi.learning.models.huggingface import adapters, limits, pretrained
@@ -25,8 +26,7 @@ if TYPE_CHECKING:
     from torch import nn
 
     from healmpi.datasets.data import Dataset
-    from healmpi.datasets.padding import NOT_IN_LAZY_TOKENS
-from healmpi.learning.task import Task
+    from healmpi.learning.task import Task
 
 ALL, HEAD, LORA = "all", "head", "lora"
 
