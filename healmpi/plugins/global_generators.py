@@ -62,19 +62,21 @@ class Apart(AbstractContextManager[None]):
         restore(self._outside)
 
 
+@contextmanager
+def seeded(seed: int, on_gpu: bool = False, outside_torch: bool = True) -> Iterator[None]:
+    """Context manager: like `isolated`, with generators that `seed_all` has seeded."""
+    with isolated():
+        seed_all(seed, on_gpu, outside_torch)
+        yield
+
+
 FIRST_SEED = 67280421310721
 """The seed that torch starts with. Using it makes it irrelevant who imports torch first."""
 
 
-@contextmanager
-def while_imported() -> Iterator[None]:
-    """Context manager: give a custom file the same random numbers in all processes on import.
-
-    Afterwards the generators have their previous states.
-    """
-    with isolated():
-        seed_all(FIRST_SEED)
-        yield
+def while_imported() -> AbstractContextManager[None]:
+    """Context manager: give a custom file the same random numbers in all processes on import."""
+    return seeded(FIRST_SEED)
 
 
 def seed_all(seed: int, on_gpu: bool = False, outside_torch: bool = True) -> None:

@@ -76,8 +76,7 @@ def works(flat: FlatModel, x: torch.Tensor, sizes: Collection[int]) -> bool:
     trained = flat.parameters_view
     cases = [(True, size) for size in sorted(sizes)]
     cases += [(False, size) for size in sorted({1, *sizes})]
-    with global_generators.isolated():
-        global_generators.seed_all(0)
+    with global_generators.seeded(0):
         # A layer that begins with zeros would hide what the layers before it compute.
         trained.add_(torch.randn_like(trained) * (trained == 0), alpha=0.01)
         start = flat.vector.clone()
@@ -106,8 +105,7 @@ def keeps_samples_apart(flat: FlatModel, x: torch.Tensor) -> bool:
     x = x * torch.linspace(0.5, 2, len(x)).view(-1, 1, 1, 1)
     network, start = ChannelsLast(flat), flat.vector.clone()
     flat.module.eval()
-    with global_generators.isolated(), torch.no_grad():
-        global_generators.seed_all(0)
+    with global_generators.seeded(0), torch.no_grad():
         try:
             together = network(x)
             apart = torch.cat([network(part) for part in x.tensor_split(2)])

@@ -457,8 +457,7 @@ class Learner:
             own = lazy_rows.selected(data.test_y, rows)
             rows = rows[lazy_rows.gathered(lambda y: np.any(y != IGNORED, axis=1), own)]
         if node not in self._own_tasks and len(rows):
-            with global_generators.isolated():
-                global_generators.seed_all(1, False)
+            with global_generators.seeded(1):
                 self._own_tasks[node] = self.task.for_own_tests(self._given_data, rows)
         return self._own_tasks.get(node), rows
 

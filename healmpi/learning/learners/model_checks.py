@@ -228,8 +228,7 @@ class _Trial:
     def loss(self, batch: Batch, x: torch.Tensor, y: torch.Tensor) -> float:
         """Take a single step, and return its loss."""
         self._module.train()
-        with global_generators.isolated():
-            global_generators.seed_all(SEEDS[0], x.is_cuda)
+        with global_generators.seeded(SEEDS[0], x.is_cuda):
             return self._gradients(batch, x, y)[LOSS].item()
 
     def unused(self, tried: Sequence[Batch], x: torch.Tensor, y: torch.Tensor) -> frozenset[str]:

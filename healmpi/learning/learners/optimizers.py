@@ -188,8 +188,7 @@ def _tried(optimizer: NodeOptimizer, flat: FlatModel) -> bytes:
     before = flat.vector.clone()
     flat.gradient.copy_(torch.linspace(-1, 1, len(flat.gradient)))
     optimizer.load(None)
-    with global_generators.isolated():
-        global_generators.seed_all(1, before.is_cuda)
+    with global_generators.seeded(1, before.is_cuda):
         optimizer.step()
         optimizer.step()
     encode(as_arrays(optimizer.state()))

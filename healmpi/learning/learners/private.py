@@ -68,7 +68,7 @@ class PrivateLearner(SerialLearner):
     def _refuse_batch_norm(self) -> None:
         """A frozen BatchNorm that stays in evaluation mode is allowed: it is a fixed function."""
         with torch.no_grad(), global_generators.isolated():
-            self.flat.module(self._tensors(*trial_samples(self.dataset, TRIED)).x)  # sets the modes
+            self.flat.module(self._trial_batch(TRIED).x)  # sets the modes
         for name, part in self.flat.module.named_modules():
             if isinstance(part, _BatchNorm) and (part.training or part.running_mean is None):
                 option = "" if self._custom else ", with model.norm = 'group'"
@@ -97,8 +97,7 @@ class PrivateLearner(SerialLearner):
     def _check_mean(self, x: torch.Tensor, y: torch.Tensor) -> None:
         """Refuse a custom loss that would mean something else for single samples."""
         must = "the loss of the task must be a mean over the samples, each of which counts alone"
-        with torch.no_grad(), global_generators.isolated():
-            global_generators.seed_all(1, x.is_cuda)
+        with torch.no_grad(), global_generators.seeded(1, x.is_cuda):
             outputs = self.flat.module(x.clone())
             try:
                 mean = self._sum_of_losses(outputs, y) / len(y)

@@ -112,6 +112,8 @@ class SerialLearner(Learner):
         settings, dataset, model = given.settings, given.dataset, given.model
         torch.set_num_threads(settings.thread_count)
         super().__init__(given, device.find(settings))
+        self._is_on_gpu = self._device.type == "cuda"
+        self._common_seed = streams.whole(self._seed, "init common")
         self.task.prepare(dataset)
         if model.start is not None and model.start.has_same_targets(dataset):
             self.task.adopt(model.start.facts)
@@ -121,9 +123,7 @@ class SerialLearner(Learner):
         self._inputs: Inputs | None = None
         if self._custom and dataset.may_lack_channel:
             self._drop_channel()
-        first = None
-        if dataset.has_tokens:
-            first = self._build(streams.whole(self._seed, "init common"))
+        first = self._build() if dataset.has_tokens else None
         if first is not None and dataset.may_vary:
             check_lazy_tokens(model, first)
         elif first is not None:
@@ -141,21 +141,21 @@ class SerialLearner(Learner):
             self._check_task()
         findings = model_checks.Findings()
         if isinstance(model, CustomModel):
-            findings = self._check_model(model, given.sizes)
+            findings = self._check_model(model)
         self._unused = findings.unused
         self.logits = probabilities.Logits()
         if self._custom and probabilities.expects_logits(self.task):
-            self.logits = self._find_logits(given.sizes)
+            self.logits = self._find_logits()
             self.remark = "; ".join(filter(None, (self.remark, self.logits.remark)))
         self.joins_batches = self._finds_joining_needed()
-        module = self._build(streams.whole(self._seed, "init common")) if first is None else first
+        module = self._build() if first is None else first
         hashes = model_checks.hashes if self._custom else model_checks.frozen_hashes
         self.model_hashes = {**hashes(module), **findings.marks}
         self.flat = FlatModel(module.to(self._device), self._unused)
         if self._custom:
             self.flat.count_gradients()
         with global_generators.isolated():
-            self.flat.separate_constants(lambda: self._trial_step(given.sizes))
+            self.flat.separate_constants(lambda: self._trial_step())
         self.size, self.places = self.flat.size, self.flat.places
         self.buffers = self.size - len(self.flat.gradient)
         self.staging = device.Staging(self.flat.vector, self._device.type != "cpu")
@@ -183,7 +183,7 @@ class SerialLearner(Learner):
         is_serial = self.kind == "serial" and self.privacy.unit != SAMPLE
         if is_serial and model.may_convolve and settings.device == "cpu":
             pooling_first.reorder(module)
-            self._choose_memory_format(given.sizes)
+            self._choose_memory_format()
 
     def keep_share(self) -> None:
         super().keep_share()
@@ -206,10 +206,10 @@ class SerialLearner(Learner):
     def _seed_of(self, node: int, incarnation: int) -> int:
         return streams.whole(self._seed, "init", node, incarnation)
 
-    def _build(self, seed: int) -> torch.nn.Module:
+    def _build(self, seed: int | None = None) -> torch.nn.Module:
+        """A new network on the CPU. seed: None for that of the common initial model."""
         # Use the CPU's generator, so that initial models are the same on every device.
-        with global_generators.isolated():
-            global_generators.seed_all(seed)
+        with global_generators.seeded(self._common_seed if seed is None else seed):
             outputs = self.task.outputs(self.dataset)
             module = self._model.build(self.dataset.input_shape, outputs)
         if self._model.start is not None:
@@ -227,32 +227,33 @@ class SerialLearner(Learner):
         given = self.dataset
         self.dataset = replace(given, input_shape=given.input_shape[1:])
         try:
-            self._build(streams.whole(self._seed, "init common"))
+            self._build()
         except UsageError as first:
             self.dataset = given
             try:
-                self._build(streams.whole(self._seed, "init common"))
+                self._build()
             except UsageError:
                 raise first from first.__cause__
 
-    def _trial_step(self, sizes: Mapping[int, int]) -> None:
-        """Compute the gradient of a batch that is the same on every rank."""
-        data, count = self.dataset, min(self._settings.batch_size, max(sizes.values()))
-        self.flat.module.train()
-        global_generators.seed_all(1, self._device.type == "cuda")
-        self._by_autograd(*self._tensors(*trial_samples(data, count)))
+    def _trial_batch(self, count: int = 0) -> Samples:
+        """Samples that are the same on every rank. count: 0 for as many as in the largest batch."""
+        count = count or min(self._settings.batch_size, max(self._sizes.values()))
+        return self._tensors(*trial_samples(self.dataset, count))
 
-    def _choose_memory_format(self, sizes: Mapping[int, int]) -> None:
+    def _trial_step(self) -> None:
+        self.flat.module.train()
+        global_generators.seed_all(1, self._is_on_gpu)
+        self._by_autograd(*self._trial_batch())
+
+    def _choose_memory_format(self) -> None:
         """Choose channels last if the network gains and works with it. All ranks find the same."""
-        settings, data = self._settings, self.dataset
-        gains = channels_last.gains(self.flat.module, data.input_shape)
-        if settings.memory_format == CONTIGUOUS or not gains:
+        gains = channels_last.gains(self.flat.module, self.dataset.input_shape)
+        if self._settings.memory_format == CONTIGUOUS or not gains:
             return
         if self._custom:
-            batches = model_checks.batches(sizes, settings.batch_size, settings.local_steps)
-            counts = {batch.size for batch in batches}
-            x = self._tensors(*trial_samples(data, max(*counts, TRIED_APART))).x
-            flat = FlatModel(self._build(streams.whole(self._seed, "init common")), self._unused)
+            counts = {batch.size for batch in self._extreme_batches()}
+            x = self._trial_batch(max(*counts, TRIED_APART)).x
+            flat = FlatModel(self._build(), self._unused)
             if not channels_last.works(flat, x, counts):
                 return
             self._splits_batches = channels_last.keeps_samples_apart(flat, x[:TRIED_APART])
@@ -263,49 +264,45 @@ class SerialLearner(Learner):
             "the result of its trial with channels last": found,
         }
 
-    def _find_logits(self, sizes: Mapping[int, int]) -> probabilities.Logits:
+    def _find_logits(self) -> probabilities.Logits:
         """Try whether a custom network returns probabilities. All ranks find the same."""
-        count = min(self._settings.batch_size, max(sizes.values()))
-        module = self._build(streams.whole(self._seed, "init common")).to(self._device)
-        batch = self._tensors(*trial_samples(self.dataset, count))
-        with global_generators.isolated():
-            global_generators.seed_all(1, self._device.type == "cuda")
+        module = self._build().to(self._device)
+        batch = self._trial_batch()
+        with global_generators.seeded(1, self._is_on_gpu):
             return probabilities.logits_for(self.task, module, batch.x)
 
     def _finds_joining_needed(self) -> bool:
         """Whether the task gets all test samples at once. Raises UsageError."""
 
         def predict(x: np.ndarray, y: np.ndarray) -> tuple[Any, torch.Tensor]:
-            module = self._build(streams.whole(self._seed, "init common")).to(self._device)
+            module = self._build().to(self._device)
             batch = self._tensors(x, y)
             return self.task.predictions(module.eval()(batch.x)), batch.y
 
-        with torch.no_grad(), global_generators.isolated():
-            global_generators.seed_all(1, self._device.type == "cuda")
+        with torch.no_grad(), global_generators.seeded(1, self._is_on_gpu):
             size = self._test_batch_size()
             return whole_test_set.is_needed(self.task, self.dataset, size, predict)
 
     def _check_task(self) -> None:
         """Try a custom task before the run. Raises UsageError."""
-        data, count = self.dataset, self._settings.batch_size
-        module = self._build(streams.whole(self._seed, "init common")).to(self._device)
-        batch = self._tensors(*trial_samples(data, count))
-        with global_generators.isolated():
-            global_generators.seed_all(1, self._device.type == "cuda")
+        module = self._build().to(self._device)
+        batch = self._trial_batch(self._settings.batch_size)
+        with global_generators.seeded(1, self._is_on_gpu):
             task_checks.try_task(self.task, module, *batch)
 
-    def _check_model(self, model: CustomModel, sizes: Mapping[int, int]) -> model_checks.Findings:
-        """Check a custom network before the run. Raises UsageError.
-
-        - sizes: number of samples of each node
-        """
-        seeds = [streams.whole(self._seed, "init common")]
-        if self._initial == "independent" and len(sizes) > 1:
+    def _check_model(self, model: CustomModel) -> model_checks.Findings:
+        """Check a custom network before the run. Raises UsageError."""
+        seeds = [self._common_seed]
+        if self._initial == "independent" and len(self._sizes) > 1:
             seeds += [self._seed_of(node, 0) for node in (0, 1)]
-        batches = model_checks.batches(sizes, self._settings.batch_size, self._settings.local_steps)
+        batches = self._extreme_batches()
         return model_checks.check(
             model, self._build, seeds, self.dataset, batches, self._device, self.task
         )
+
+    def _extreme_batches(self) -> tuple[model_checks.Batch, ...]:
+        settings = self._settings
+        return model_checks.batches(self._sizes, settings.batch_size, settings.local_steps)
 
     def _check_augment(self, augment: Callable[[torch.Tensor, torch.Tensor], Any]) -> None:
         """Raise UsageError if a custom data set does not augment samples as it should."""
@@ -314,13 +311,12 @@ class SerialLearner(Learner):
             allowed = f"its augment(x, targets) must {allowed}"
             return UsageError("data.factory", self.dataset.name, allowed)
 
-        data, count, found = self.dataset, self._settings.batch_size, []
+        found = []
         for _ in range(2):
-            x, y = self._tensors(*trial_samples(data, count))
-            if data.has_tokens and x.ndim == 3:
+            x, y = self._trial_batch(self._settings.batch_size)
+            if self.dataset.has_tokens and x.ndim == 3:
                 x = x[:, 0]
-            with global_generators.isolated():
-                global_generators.seed_all(1, self._device.type == "cuda")
+            with global_generators.seeded(1, self._is_on_gpu):
                 try:
                     found.append(tuple(augment(x, y)))
                 except Exception as error:
@@ -340,10 +336,8 @@ class SerialLearner(Learner):
             return [run_to_end(self._train(job)) for job in jobs]
 
     def in_steps(self, jobs: Sequence[TrainJob]) -> TrainingSteps:
-        results, apart = (
-            [],
-            global_generators.Apart() if self._any_generator else contextlib.nullcontext(),
-        )
+        results = []
+        apart = global_generators.Apart() if self._any_generator else contextlib.nullcontext()
         for job in jobs:
             steps = self._train(job)
             while True:
@@ -370,9 +364,7 @@ class SerialLearner(Learner):
         self.flat.reset_others()
         self._optimizer.load(self._state_of(job))
         key = streams.keys(self._seed, "batches", [(job.node, job.incarnation, job.cycle)])
-        global_generators.seed_all(
-            int(key[0]) >> 1, self._device.type == "cuda", self._any_generator
-        )
+        global_generators.seed_all(int(key[0]) >> 1, self._is_on_gpu, self._any_generator)
         gradient_of, adjust = self._gradient_of, self._adjustment(job)
         if job.step_gradient is not None:
             gradient_of = GradientByRule(self.flat, self.staging, gradient_of, job.step_gradient)
@@ -409,10 +401,8 @@ class SerialLearner(Learner):
         self, job: TrainJob, key: np.ndarray
     ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
         """Return x and y of each step. key: see `_orders`."""
-        size, orders = (
-            self._settings.batch_size,
-            _orders(self.samples_of(job.node), key, self._settings),
-        )
+        size = self._settings.batch_size
+        orders = _orders(self.samples_of(job.node), key, self._settings)
         if job.node in self._samples:
             return _batches(self._shard_of(job), orders, size)
         batches = (order[at : at + size] for order in orders for at in range(0, len(order), size))
@@ -595,7 +585,7 @@ class SerialLearner(Learner):
         self.flat.reset_others()
         # All models get the same random numbers, whatever else is evaluated on this rank.
         seed = streams.whole(self._seed, "evaluation", batch.start)
-        global_generators.seed_all(seed, self._device.type == "cuda", self._custom)
+        global_generators.seed_all(seed, self._is_on_gpu, self._custom)
         return self._outputs(x)
 
     # A test set with few outputs is divided more finely than by batches. Ranks then exchange the

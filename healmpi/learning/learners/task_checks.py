@@ -91,13 +91,12 @@ def sees_its_targets(module: nn.Module, data: Dataset, device: torch.device) -> 
     first, half = places[0], places[max(0, len(places) // 2 - 1)] + 1
     texts, changed, found = x[[row, row]], x[[row, row]], []
     _tokens(changed)[:, half:] = (_tokens(changed)[:, half:] + 1) % data.classes
-    with global_generators.isolated(), torch.no_grad():
-        for one in (texts, changed):
-            global_generators.seed_all(1, device.type == "cuda")
+    for one in (texts, changed):
+        with global_generators.seeded(1, device.type == "cuda"), torch.no_grad():
             outputs = module.eval()(torch.tensor(one, device=device))
-            if not torch.is_tensor(outputs) or outputs.shape[:2] != (2, y.shape[1]):
-                return False  # a custom task with outputs of another form
-            found.append(outputs[:, first:half])
+        if not torch.is_tensor(outputs) or outputs.shape[:2] != (2, y.shape[1]):
+            return False  # a custom task with outputs of another form
+        found.append(outputs[:, first:half])
     return bool((found[0] - found[1]).abs().max() > ROUNDING * found[0].abs().max())
 
 

@@ -43,7 +43,6 @@ from healmpi.learning.learners.learner import (
 )
 from healmpi.learning.learners.options import LearnerSettings, VmapSettings
 from healmpi.learning.learners.serial import Samples, SerialLearner
-from healmpi.learning.trial_samples import trial_samples
 from healmpi.plugins import global_generators
 from healmpi.settings import UsageError, error_text
 
@@ -138,8 +137,7 @@ class VmapLearner(SerialLearner):
         self._untrained = parts[len(self._trained) :]
 
         # The trial uses the same samples on every rank, so that all ranks report the same error.
-        count, data = min(settings.batch_size, max(given.sizes.values())), self.dataset
-        batch = self._tensors(*trial_samples(data, count))
+        batch = self._trial_batch()
         start = vector.clone()
         # With a layer of zeros, as in LoRA, most gradients would be zero in the trial.
         noise = streams.generator(0, "vmap trial").normal(0, 0.01, trained).astype(np.float32)
@@ -261,8 +259,7 @@ class VmapLearner(SerialLearner):
 
         total, targets = torch.zeros((2, slot.width), device=self._device)
         for step, (x, y, share) in enumerate(batches):
-            with global_generators.isolated():
-                global_generators.seed_all(streams.word(key, step) >> 1, x.is_cuda, self._custom)
+            with global_generators.seeded(streams.word(key, step) >> 1, x.is_cuda, self._custom):
                 loss = self._differentiate(x, y, share)
             weight = ((y != IGNORED).sum(2) * (share > 0)).sum(1) if self._has_ignored else 1
             total += loss * weight
@@ -278,10 +275,8 @@ class VmapLearner(SerialLearner):
         if settings.optimizer_state == "keep":
             for job, own in zip(jobs, parameters, strict=True):
                 self._states[job.node] = job.incarnation, [optimizer.state[one] for one in own]
-        models, losses = (
-            self.staging.arrays(self._models[places]),
-            (total / (targets.clamp(min=1) if self._has_ignored else steps)).tolist(),
-        )
+        models = self.staging.arrays(self._models[places])
+        losses = (total / (targets.clamp(min=1) if self._has_ignored else steps)).tolist()
         models = [*map(self._released, jobs, models, strict=True)]
         seconds = (time.perf_counter() - started) / len(jobs)
         samples = [settings.samples_of_job(self.samples_of(job.node)) for job in jobs]
@@ -298,10 +293,8 @@ class VmapLearner(SerialLearner):
         - in_slots: index of the job in each slot
         """
         places, weights = self._places(jobs)
-        shares, is_lazy = (
-            torch.tensor(weights[:, in_slots], device=self._device),
-            self._reads_batches,
-        )
+        shares = torch.tensor(weights[:, in_slots], device=self._device)
+        is_lazy = self._reads_batches
 
         def table_of(parts: list[Samples], places: np.ndarray) -> tuple[Samples, torch.Tensor]:
             """The samples of the jobs in one table, and the rows of these places in each slot."""
