@@ -157,9 +157,16 @@ def _kinds(
 
 def _may_be_misread(table: pa.Table) -> bool:
     """Whether a text may come from an open quote, or from quotes behind a space."""
-    columns = (column.chunk(0) for column in table.columns if column.type == _TEXTS)
-    texts = (text for column in columns for text in column.dictionary.to_pylist())
+    columns = [column.chunk(0).dictionary for column in table.columns if column.type == _TEXTS]
+    # The bytes of a column rule out most, without a string of Python for each text.
+    suspects = (column for column in columns if _has_break_or_quote(column.buffers()[2]))
+    texts = (text for column in suspects for text in column.to_pylist())
     return any("\n" in text or "\r" in text or text.startswith(' "') for text in texts)
+
+
+def _has_break_or_quote(buffer: pa.Buffer | None) -> bool:
+    content = bytes(buffer or b"")
+    return any(mark in content for mark in (b"\n", b"\r", b'"'))
 
 
 def _tidied(text: dialect.Table, top: header.Header) -> tuple[bytes, list[int], int]:

@@ -9,7 +9,7 @@ dateutil and pandas guess the order of day and month from single cells. Here the
 import math
 import re
 from collections.abc import Sequence
-from datetime import UTC, date, datetime
+from datetime import date, datetime
 
 import numpy as np
 
@@ -26,7 +26,8 @@ SERIALS = 36_526, 51_136
 
 _DAY = 86_400
 _EPOCH_SERIAL = 25_569
-_EPOCH = date(1970, 1, 1).toordinal()
+_START = datetime(1970, 1, 1)
+_EPOCH = _START.toordinal()
 _FIRST_SHORT_YEAR = 69  # as in POSIX: 69 is 1969, and 68 is 2068
 _EPOCH_WEEKDAY = 3  # 1 January 1970 was a Thursday
 _LEAST_MILLISECONDS = 1e11  # in 1973; so many seconds would be in the year 5138
@@ -76,6 +77,7 @@ _CLOCK = re.compile(
     r"\s*(?:(?P<sign>[+-])(?P<hours>[01]?\d):?(?P<minutes>[0-5]\d)?(?![\d:]))?"
 )
 _THREE = re.compile(r"(\d{1,4})([-/.]) ?(\d\d?)\2 ?(\d{1,4})")
+_WITH_STOPS = re.compile(r"\d\d?\. ?\d+\.")
 _YEAR_FIRST = re.compile(r"([12]\d{3})(?:[-/]|[年년] ?)(\d\d?)(?:[月월] ?(?:(\d\d?)[日일]?)?)?")
 _MONTH_FIRST = re.compile(r"(\d\d?)/([12]\d{3})")
 _COMPACT = re.compile(r"((?:1[89]|2[01])\d\d)(\d\d)(\d\d)(?:T?(\d\d)(\d\d)(\d\d)Z?)?")
@@ -131,7 +133,7 @@ class Dates:
             for order, times in self.times.items()
         }
         self._fitting = [order for order in ORDERS if not len(self.slips[order])]
-        self._has_stops = any(re.match(r"\d\d?\. ?\d+\.", text) for text in texts)
+        self._has_stops = any(map(_WITH_STOPS.match, texts))
 
     def doubtful(self, orders: Sequence[str]) -> np.ndarray:
         """The indices of the texts whose times differ among these orders."""
@@ -159,7 +161,7 @@ class Dates:
 
 def _iso(text: str) -> float:
     moment = datetime.fromisoformat(text)
-    return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
+    return moment.timestamp() if moment.tzinfo else (moment - _START).total_seconds()
 
 
 def _national(text: str, order: str) -> float:

@@ -134,19 +134,20 @@ class Typed:
         texts = [" ".join(unicodedata.normalize("NFC", text).split()) for text in cells.texts]
         readings = [numbers.readings(text) for text in texts]
         self._units = [unit for _, _, unit in readings]
-        self._readings = np.array([reading[:2] for reading in readings]).reshape(-1, 2)
+        self._readings = np.array([[reading[at] for reading in readings] for at in (0, 1)]).T
         self._readings[np.isinf(self._readings)] = np.nan
         unmarked = without_marks(self._readings, missing, Counter())
         is_marked = (np.isnan(unmarked) & ~np.isnan(self._readings)).any(axis=1)
-        for code, text in enumerate(texts):
-            size = int(self._sizes[code])
-            is_usual_gap = text.casefold() in numbers.MISSING and text != "NA" and not is_exact
-            if size and (text.casefold() in missing or is_marked[code]):
-                self.marks[text] += size
-                texts[code] = ""
-            elif not size or is_usual_gap:
-                texts[code] = ""
-        self._readings[[not text for text in texts]] = np.nan
+        if missing:
+            is_marked |= np.array([text.casefold() in missing for text in texts], bool)
+        for code in np.flatnonzero(is_marked & (self._sizes > 0)).tolist():
+            self.marks[texts[code]] += int(self._sizes[code])
+        usual = {""} if is_exact else numbers.MISSING
+        is_gap = np.array([text.casefold() in usual and text != "NA" for text in texts], bool)
+        is_gap |= is_marked | (self._sizes == 0)
+        for code in np.flatnonzero(is_gap).tolist():
+            texts[code] = ""
+        self._readings[is_gap] = np.nan
         self.cells = Coded(texts, cells.codes)
 
     def sure_marks(self) -> set[str]:
@@ -166,7 +167,9 @@ class Typed:
         self._read_numbers(texts, decimal, separator)
         is_text = np.isnan(self._values)
         known = np.flatnonzero(~is_text).tolist()
-        others = [code for code in np.flatnonzero(is_text) if texts[code] not in ("", "NA")]
+        others = [
+            code for code in np.flatnonzero(is_text).tolist() if texts[code] not in ("", "NA")
+        ]
         slips = [code for code in others if texts[code].casefold() not in numbers.NO_NUMBER]
         self.slips = np.array(slips, int)
         of_numbers = _of_numbers(self.numbers())

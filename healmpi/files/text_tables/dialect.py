@@ -30,6 +30,8 @@ _FEWEST_HEAD_LINES = 5
 _HEAD_CHARACTERS = 2**20
 """So much of a file shows its separator and its header."""
 
+_COUNTED_LINES = 3
+
 _FITTING = 0.8
 """A separator must give lines of one width at least this often, relative to the best one."""
 
@@ -100,6 +102,9 @@ def opened(path: Path, decimal: str = "", separator: str = "") -> Iterator[Table
     - decimal, separator: '' to detect them. A separator that the file lacks is detected too
     """
     try:
+        with packed.opened(path) as stream, io.TextIOWrapper(stream, "latin_1") as file:
+            if (width := _least_width(file, separator)) > MOST_COLUMNS:
+                raise too_wide(width)
         with packed.opened(path) as stream:
             encoding, most_lines = _survey(stream)
         with packed.opened(path) as stream, io.TextIOWrapper(stream, encoding, newline="") as file:
@@ -162,6 +167,25 @@ def usual_width(lines: Iterable[Line]) -> int:
 def is_comment(line: Line, width: int) -> bool:
     """Whether a line within or below a table with so many columns is a comment."""
     return len(line.cells) != width and bool(_COMMENT.match(line.cells[0]))
+
+
+def _least_width(file: io.TextIOWrapper, given: str) -> int:
+    """The fewest columns that any separator gives, if the first lines are very long; else 0.
+
+    It only counts, so that a million columns are refused before the file is read or split.
+    """
+    widths: dict[str, list[int]] = {mark: [] for mark in SEPARATORS + given}
+    for _ in range(_COUNTED_LINES):
+        if not (line := file.readline(LONGEST_LINE)):
+            break
+        if not MOST_COLUMNS < len(line) < LONGEST_LINE:
+            return 0
+        unquoted = "q".join(line.split('"')[::2])
+        for mark, counts in widths.items():
+            counts.append(len(unquoted.split()) if mark == " " else unquoted.count(mark) + 1)
+    # R writes no name for the first column.
+    fitting = [max(own) for own in widths.values() if own and max(own) - min(own) <= 1]
+    return min((width for width in fitting if width > 1), default=0)
 
 
 def _survey(stream: io.BufferedIOBase) -> tuple[str, int]:

@@ -41,8 +41,15 @@ _QUANTITY = re.compile(
 
 _NEGATIVE = re.compile(r"([$€£¥]?) ?\(([^+-].*)\)")
 
-_PLAIN = re.compile(r"-?(?:(?P<thousands>[1-9][0-9]{0,2}\.[0-9]{3})|[0-9]+(?P<point>\.[0-9]+)?)")
-_TIME = re.compile(r"[0-9]+[-/:][0-9]")
+_PLAIN = re.compile(
+    r"""(?P<currency>[$€£]?) (?P<digits>-?(?:
+        [0-9]+
+        | [1-9][0-9]{0,2} \.[0-9]{3}  # can be thousands
+        | (?P<with_point> (?:[0-9]+ | [1-9][0-9]{0,2} (?:,[0-9]{3})+) \.[0-9]+)
+    ))""",
+    re.VERBOSE,
+)
+_TIME_OR_WORD = re.compile(r"[0-9]+[-/:][0-9]|(?!(?i:inf|true|false))[A-Za-z]")
 """The most frequent cells, which `readings` knows at once."""
 
 
@@ -83,9 +90,10 @@ def number_or_nan(cell: str, decimal: str) -> float:
 def readings(cell: str) -> tuple[float, float, str]:
     """The number in a cell with a decimal point and with a decimal comma, or NaN; and its unit."""
     if plain := _PLAIN.fullmatch(cell):
-        with_comma = math.nan if plain["point"] else float(cell.replace(".", ""))
-        return float(cell), with_comma, ""
-    if _TIME.match(cell):
+        currency, digits, with_point = plain.groups()
+        with_comma = math.nan if with_point else float(digits.replace(".", ""))
+        return float(digits.replace(",", "")), with_comma, currency
+    if _TIME_OR_WORD.match(cell):
         return math.nan, math.nan, ""
     digits, unit = quantity(cell)
     return number_or_nan(digits, "."), number_or_nan(digits, ","), unit

@@ -182,3 +182,23 @@ def test_a_file_with_two_encodings_is_refused(tmp_path, monkeypatch, encodings, 
 def test_spaces_can_separate_numbers_with_decimal_commas(tmp_path):
     text = "a b label\n" + '1,5 "x y" 0\n-2,25 red 1\n' * 10
     assert rows_of(csv(tmp_path, text).load(1)) == [(-2.25, 1, 0, 1)] * 10 + [(1.5, 0, 1, 0)] * 10
+
+
+@pytest.mark.parametrize("separator", [",", ", ", "\t", "  "])
+@pytest.mark.parametrize("end", ["\n", "\r"])
+def test_too_many_columns_are_refused_before_the_rest_is_read(
+    tmp_path, monkeypatch, separator, end
+):
+    monkeypatch.setattr(dialect, "MOST_COLUMNS", 20)
+    lines = [separator.join([cell] * 21) + end for cell in ('"a, b"', *["1.5"] * 9000)]
+    without_its_end = gzip.compress("".join(lines).encode())[:-9]
+    with pytest.raises(UsageError, match="at most 20 columns; the table has 21"):
+        csv(tmp_path, without_its_end, "set.packed").load(1)
+
+
+@pytest.mark.parametrize("line", ['"{}",1,2\n', "{}\t1\t2\n", "{};1;2\r"])
+def test_the_commas_in_long_cells_are_no_columns(tmp_path, monkeypatch, line):
+    monkeypatch.setattr(dialect, "MOST_COLUMNS", 20)
+    (path := tmp_path / "set.csv").write_text(line.format("word, " * 30) * 5)
+    with dialect.opened(path) as table:
+        assert [len(line.cells) for line in table.lines] == [3] * 5
