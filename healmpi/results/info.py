@@ -20,11 +20,10 @@ from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.files.nesting import parse_json
 from healmpi.files.stored_options import Table, by_name, changed, config_hash, unused_in
-from healmpi.results import curves, peer_log, printable
+from healmpi.results import curves, peer_log, printable, reader
 from healmpi.results.caveats import as_it_ran
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import attribute_of, damage_of
-from healmpi.results.reader import open_file, open_results
 from healmpi.results.schema import GROUP_OUTCOMES, FigureOfMerit, ResultsError, figures_of
 from healmpi.results.scores import TESTED_ON, goals_of, scores_of
 from healmpi.results.upgrade import Upgraded
@@ -53,7 +52,8 @@ def describe(path: Path, *, verify: bool = True) -> str:
     """
     if peer_log.is_peer_log(Path(path)):
         return peer_log.describe(Path(path))
-    return _read(path, lambda file: _describe(file, True), verify)
+    with open_run(Path(path), verify) as file, damage_of(path):
+        return _describe(Upgraded(file), True)
 
 
 def conclusion(
@@ -66,7 +66,7 @@ def conclusion(
 
     Raises ResultsError.
     """
-    return _read(path, _conclusion, verify, _open_new if new else open_run)
+    return _read(path, _conclusion, verify, new)
 
 
 def ending(path: Path, *, new: bool = False) -> tuple[str, tuple[list[str], list[FigureOfMerit]]]:
@@ -83,15 +83,7 @@ def with_conclusion[Value](
     path: Path, work: Callable[[Any], Value], *, verify: bool = True, new: bool = False
 ) -> tuple[Value, tuple[list[str], list[FigureOfMerit]]]:
     """Like `ending`, with what `work` reads from the open file in place of the summary."""
-    opening = _open_new if new else open_run
-    return _read(path, lambda file: (work(file), _conclusion(file)), verify, opening)
-
-
-def _open_new(path: Path, verify: bool) -> h5py.File:
-    try:
-        return open_file(path, "r")
-    except OSError:
-        return open_run(path, verify)  # it says what has become of the file
+    return _read(path, lambda file: (work(file), _conclusion(file)), verify, new)
 
 
 def identity(path: Path, *, verify: bool = True) -> tuple[bool, Identity]:
@@ -105,14 +97,24 @@ def identity_of(file: h5py.File) -> Identity:
 
 
 def _read[Value](
-    path: Path,
-    work: Callable[[Any], Value],
-    verify: bool = True,
-    opening: Callable[[Path, bool], h5py.File] | None = None,
+    path: Path, work: Callable[[Any], Value], verify: bool, new: bool = False
 ) -> Value:
+    """Like the report, this skips the digests of a file whose bytes are as they were written."""
     path = Path(path)
-    with (opening or open_run)(path, verify) as file, damage_of(path):
-        return work(Upgraded(file))
+    if new:
+        with _open_new(path) as file, damage_of(path):
+            return work(Upgraded(file))
+    _check_exists(path)
+    with reader.open_unchecked(path) as file, damage_of(path):
+        root = reader.root_as_written(path, file)
+        return work(Upgraded(reader.checked_root(path, file, verify) if root is None else root))
+
+
+def _open_new(path: Path) -> h5py.File:
+    try:
+        return reader.open_file(path, "r")
+    except OSError:
+        return open_run(path)  # it says what has become of the file
 
 
 def _describe(file: Upgraded, figures: bool) -> str:
@@ -155,7 +157,7 @@ def _stored_figures(file: Upgraded) -> list[FigureOfMerit]:
 def open_run(path: Path, verify: bool = True) -> h5py.File:
     """Like `reader.open_results`. If the file does not exist, the error says what to do."""
     _check_exists(path)
-    return open_results(path, verify)
+    return reader.open_results(path, verify)
 
 
 def _check_exists(path: Path) -> None:

@@ -1,8 +1,7 @@
-"""Reads what is small in a results file: verdict, figures of merit, scores by cycle, crashes."""
+"""Reads what is small in a results file: verdict, figures of merit, scores by cycle."""
 
 from __future__ import annotations
 
-from collections import Counter
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -10,7 +9,6 @@ import numpy as np
 
 from healmpi.files import stored_options
 from healmpi.results import curves, info, printable
-from healmpi.results.caveats import Conditions
 from healmpi.results.scores import AVERAGED, HONEST, StoredScore, leading_name, scores_of
 from healmpi.results.upgrade import Upgraded
 
@@ -22,8 +20,6 @@ class Overview(NamedTuple):
     - reasons: why the run is INVALID
     - score: the main score
     - curve: columns by name, with a row for each evaluated cycle, or for each cycle if none is
-    - crashes: cycle -> number of nodes that crashed in it
-    - conditions: what decides whether it can be judged against other runs
     - notes: remarks that do not affect the verdict
     """
 
@@ -35,13 +31,7 @@ class Overview(NamedTuple):
     score: StoredScore
     curve: dict[str, np.ndarray]
     last_cycle: int
-    crashes: dict[int, int]
-    conditions: Conditions
-    notes: tuple[str, ...] = ()
-
-    @property
-    def seed(self) -> int:
-        return int(self.config["run"]["seed"])
+    notes: tuple[str, ...]
 
     @property
     def final_score(self) -> float:
@@ -74,8 +64,8 @@ def read(path: Path, new: bool = False, verify: bool = True) -> Overview:
     - new: whether the file has just been written or checked
     - verify: whether to check the SHA-256 of all data
     """
-    found, (reasons, figures) = info.with_conclusion(path, _course, verify=verify, new=new)
-    return found._replace(reasons=reasons, figures={one.name: one.value for one in figures})
+    run, (reasons, figures) = info.with_conclusion(path, _course, verify=verify, new=new)
+    return run._replace(reasons=reasons, figures={figure.name: figure.value for figure in figures})
 
 
 def run_id(path: Path) -> str:
@@ -86,35 +76,17 @@ def run_id(path: Path) -> str:
 
 def _course(file: Upgraded) -> Overview:
     """The overview without its verdict and figures."""
-    config, cycles = stored_options.of_file(file), file["cycles"]
-    faults = zip(*(file["faults"][name][:] for name in ("cycle", "node", "kind")), strict=True)
+    cycles = file["cycles"]
     return Overview(
         printable(file.attrs["run_id"]),
         printable(file.attrs["title"]),
-        config,
+        stored_options.of_file(file),
         [],
         {},
         scores_of(cycles)[0],
         _curve(file),
         int(cycles["cycle"][:].max(initial=0)),
-        Counter(int(cycle) for cycle, node, kind in faults if kind == b"crash" and node >= 0),
-        _conditions(file, config),
         tuple(printable(text, None) for text in file["summary"].attrs.get("notes", ())),
-    )
-
-
-def _conditions(file: Upgraded, config: dict[str, Any]) -> Conditions:
-    cycles = file["cycles"]
-    averages = curves.Averages(cycles["alive"].shape[1])
-    for rows in info.row_blocks(cycles):
-        averages.add(curves.block_of(cycles, ("alive", "staleness"), rows))
-    return Conditions(
-        config,
-        dict(file["provenance"].attrs),
-        printable(file["faults"].attrs["scenario"], None),
-        int(cycles["cycle"][:].max(initial=0)),
-        curves.period_of(cycles["time_s"][:]),
-        averages.count,
     )
 
 

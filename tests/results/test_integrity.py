@@ -21,7 +21,7 @@ from support.runs.simulate import execute
 
 from healmpi.cli import dispatch
 from healmpi.files.stored_options import hash_of
-from healmpi.results import info, integrity, merged_file, verify
+from healmpi.results import info, integrity, merged_file, overview, verify
 from healmpi.results.integrity import ALIGNED, HEADER, OBJECT, START
 from healmpi.results.reader import open_results
 from healmpi.results.schema import SCHEMA_VERSION, SINCE, TABLES, ResultsError
@@ -650,3 +650,14 @@ def test_the_sample_file_has_all_tables(made):
             and len(file["faults/node"])
         )
         assert file["models/parameters"].size and os.path.getsize(made) < 300_000
+
+
+def test_an_overview_checks_each_table_only_if_the_bytes_have_changed(copy, monkeypatch):
+    calls = []
+    real = integrity.check
+    monkeypatch.setattr(integrity, "check", lambda *given: calls.append(given) or real(*given))
+    assert overview.read(copy).last_cycle == 4 and not calls
+    with h5py.File(copy, "r+") as file:
+        file["cycles/bytes_out"][0, 0, 0] += 1
+    with pytest.raises(ResultsError, match="is damaged: /cycles/bytes_out "):
+        overview.read(copy)
