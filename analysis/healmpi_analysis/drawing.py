@@ -41,11 +41,14 @@ class Drawing:
             if PAIRED in questions and not all(duel.withheld for duel in comparisons):
                 self._drawn.of_all[PAIRED].append(self._saved(paired_picture(comparisons), ""))
             if FIRST in questions and contest and contest.judged:
-                pictures = map_picture(contest), profile_picture(contest)
-                self._drawn.of_all[FIRST] += [self._saved(picture, "") for picture in pictures]
+                for make in map_picture, profile_picture:
+                    picture = make(contest, self._algorithms)
+                    self._drawn.of_all[FIRST].append(self._saved(picture, ""))
+        if not questions:
+            return
 
         of_hubs = []
-        asked = self._asked(questions, detailed) if questions else iter(())
+        asked = self._asked(questions, detailed)
         for question, result, picture in terminal.progress(asked, "drawing", "figure", quiet=quiet):
             html = self._saved(picture, result.place, is_folded=question == ALL)
             if question == HUBS:

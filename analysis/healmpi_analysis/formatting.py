@@ -184,8 +184,21 @@ class Underlined(str):
     forms: ClassVar = {"html": "<u>{}</u>", "md": "<u>{}</u>", "tex": r"\underline{{{}}}"}
 
 
+class TwoLines(str):
+    """The text of a cell whose second part stands below the first on a page."""
+
+    lines: tuple[str, str]
+
+    def __new__(cls, first: str, second: str) -> TwoLines:
+        cell = super().__new__(cls, f"{first} {second}")
+        cell.lines = first, second
+        return cell
+
+
 def emphasized(cell: object, kind: str, escape: Callable[[str], str]) -> str:
     """Return a cell for a kind of file, in bold or underlined if it is so."""
+    if kind == "html" and isinstance(cell, TwoLines):
+        return "<br>".join(map(escape, cell.lines))
     return getattr(cell, "forms", {}).get(kind, "{}").format(escape(str(cell)))
 
 

@@ -23,7 +23,6 @@ import tomllib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.records import Record, by, options_of
@@ -95,24 +94,15 @@ class Group:
         return Side(name or self.variant, [run.conditions for run in self.one_of_each_seed])
 
 
-def suite_of(record: Record) -> dict[str, Any]:
-    """What the suite that made a run says about it: title, algorithm and tuning; else nothing."""
-    try:
-        said = json.loads(record.facts.provenance.get("suite", "{}"))
-    except TypeError, ValueError:
-        return {}
-    return said if isinstance(said, dict) else {}
-
-
 def name_of(record: Record) -> str:
     """The name of a run's algorithm in its suite, or else its title."""
-    in_suite = printable(str(suite_of(record).get("algorithm", "")))
+    in_suite = printable(str(record.suite.get("algorithm", "")))
     return in_suite or without_digests(record.algorithm)
 
 
 def named(record: Record, name: str) -> Record:
     """Return a run whose algorithm has this name."""
-    suite = json.dumps(suite_of(record) | {"algorithm": name})
+    suite = json.dumps(record.suite | {"algorithm": name})
     facts = dataclasses.replace(record.facts, provenance=record.facts.provenance | {"suite": suite})
     return dataclasses.replace(record, facts=facts)
 
@@ -146,7 +136,7 @@ def group_records(records: Sequence[Record]) -> list[Group]:
 
     alike = [own for runs in by(records, key).values() for own in _by_name(runs)]
     members = [tuple(sorted(runs, key=order)) for runs in alike]
-    firsts = [max(runs, key=lambda run: bool(suite_of(run))) for runs in members]
+    firsts = [max(runs, key=lambda run: bool(run.suite)) for runs in members]
     scenarios = scenario_labels(
         [(run.scenario, run.facts.config.get("faults", {})) for run in firsts]
     )
@@ -162,7 +152,7 @@ def group_records(records: Sequence[Record]) -> list[Group]:
 
 def _by_name(runs: list[Record]) -> list[list[Record]]:
     """Keep equal runs apart only if suites have given them several names."""
-    names = {name_of(run) for run in runs if suite_of(run).get("algorithm")}
+    names = {name_of(run) for run in runs if run.suite.get("algorithm")}
     return [*by(runs, name_of).values()] if len(names) > 1 else [runs]
 
 

@@ -137,7 +137,7 @@ def group_class_accuracy(records: Sequence[Record]) -> np.ndarray:
 
 def cycles_to(record: Record, target: float) -> float:
     """First evaluated cycle in which the mean of the main score is at least as good as `target`."""
-    reached = record.main.index[record.score.reached(record.main, target)]
+    reached = record.main.index[record.score.reached(record.main.to_numpy(), target)]
     return float(reached[0]) if len(reached) else np.nan
 
 

@@ -197,8 +197,7 @@ def table(one: Table) -> str:
 def matrix(one: Table, remark: str = "") -> str:
     """Return a small table as HTML, with title, note and a remark below it."""
     caption = escape(f"{one.title}. {one.note}{remark}")
-    body = _body(one).replace("] ", "]<br>")  # a verdict stands below its interval
-    return f'<div class="matrix">{body}</div><p class="note">{caption}</p>'
+    return f'<div class="matrix">{_body(one)}</div><p class="note">{caption}</p>'
 
 
 def _body(one: Table) -> str:

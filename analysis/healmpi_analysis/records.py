@@ -8,6 +8,7 @@ with the first recorded cycle and include warm-up cycles.
 from __future__ import annotations
 
 import functools
+import json
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -131,6 +132,15 @@ class Record:
     def algorithm(self) -> str:
         """Title of the run in the file, or the name of its algorithm."""
         return self.facts.title or str(self.config.get("run.algorithm", "?"))
+
+    @functools.cached_property
+    def suite(self) -> dict[str, Any]:
+        """What the suite that made the run says about it: title, algorithm and tuning; else nothing."""
+        try:
+            said = json.loads(self.facts.provenance.get("suite", "{}"))
+        except TypeError, ValueError:
+            return {}
+        return said if isinstance(said, dict) else {}
 
     @functools.cached_property
     def scenario(self) -> str:

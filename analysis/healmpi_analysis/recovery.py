@@ -21,7 +21,7 @@ import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import NamedTuple
 
 import numpy as np
 import pandas as pd
@@ -54,6 +54,17 @@ _AT_START = "start"
 _JUST_AFTER, _INSIDE = 0.08, 0.5
 """Positions within a cycle at which figures mark a fault: just after its start, clear of the values
 of the previous cycle, or in its middle."""
+
+
+class _Fault(NamedTuple):
+    """A row of Record.faults. `itertuples` would define such a class at each call."""
+
+    cycle: int
+    tick: int
+    node: int
+    kind: str
+    detail: str
+    was_hub: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,9 +154,15 @@ def fault_free_runs(records: Sequence[Record]) -> dict[Path, Record]:
 # Episodes.
 
 
+def is_spared(record: Record) -> bool:
+    """Whether the faults hit nobody, as the death of hubs does in a run without hubs."""
+    return set(record.faults["kind"]) == {HIT_NOBODY}
+
+
 def episodes(record: Record) -> list[Episode]:
     """Return the episodes of a run in order of time. Faults that matched no node do not count."""
-    hits = [row for row in record.faults.itertuples() if row.kind not in (HIT_NOBODY, RESTART)]
+    rows = map(_Fault, *(record.faults[name].tolist() for name in _Fault._fields), strict=True)
+    hits = [row for row in rows if row.kind not in (HIT_NOBODY, RESTART)]
     found = []
     for kind, faults in by(hits, lambda fault: fault.kind).items():
         faults.sort(key=lambda fault: fault.cycle)
@@ -160,8 +177,8 @@ def episodes(record: Record) -> list[Episode]:
     return sorted(found, key=lambda episode: (episode.first, episode.kind))
 
 
-def _episode(record: Record, kind: str, faults: Sequence[Any]) -> Episode:
-    """faults: rows of Record.faults in order of time."""
+def _episode(record: Record, kind: str, faults: Sequence[_Fault]) -> Episode:
+    """faults: in order of time."""
     first, last = faults[0].cycle, faults[-1].cycle
     moments = [_moment(fault) for fault in faults]
     begins, ends = min(moments), max(moments)
@@ -177,8 +194,8 @@ def _episode(record: Record, kind: str, faults: Sequence[Any]) -> Episode:
     return Episode(kind, first, last, len(nodes), hubs, begins, ends)
 
 
-def _moment(fault: Any) -> float:
-    """Return the position of a fault on the axis of Episode. fault: a row of Record.faults."""
+def _moment(fault: _Fault) -> float:
+    """Return the position of a fault on the axis of Episode."""
     if fault.tick < 0:
         return float(fault.cycle)
     # Churn and loss happen at the start of a cycle. The detail of a crash is its point in the

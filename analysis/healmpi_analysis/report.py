@@ -28,13 +28,12 @@ from healmpi_analysis.contest.results import contest_of
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.folder import Folder
 from healmpi_analysis.formatting import Table
-from healmpi_analysis.groups import DETAILED, chosen, group_records, split_tasks, suite_of
+from healmpi_analysis.groups import DETAILED, chosen, group_records, split_tasks
 from healmpi_analysis.metrics import final_distance
 from healmpi_analysis.paired import texts as paired_texts
 from healmpi_analysis.records import Reading, Record, read_all, without_damaged
 from healmpi_analysis.sections import ALL, FIRST, HEADINGS, HUBS, PAIRED, Drawn, Result
 from healmpi_analysis.source import find_peer_logs, open_source
-from healmpi_analysis.study import method
 from healmpi_analysis.study.settings import subject_of
 from healmpi_analysis.study.standings import who_is_best
 from healmpi_analysis.tables import all_tables, answer_table, run_table
@@ -112,7 +111,7 @@ def make_report(
     reading = read_all(places, quiet=quiet)
     if not reading.records:
         raise reading.error()
-    of_suites = {suite_of(record).get("title") for record in reading.records} - {None, ""}
+    of_suites = {record.suite.get("title") for record in reading.records} - {None, ""}
     title = title or (str(of_suites.pop()) if len(of_suites) == 1 else name)
     return without_damaged(
         reading, lambda good: _Writer(good, Wanted(**wanted)).write(out, title, quiet)
@@ -192,8 +191,8 @@ class _Writer:
         files = {}
         for result in (result for result in self._results if result.is_scored):
             if result.cells:
-                files[f"paper/{result.place}table.tex"] = result.matrix().latex()
-            text = escaping.latex(method.paragraph(result.settings))
+                files[f"paper/{result.place}table.tex"] = result.matrix.latex()
+            text = escaping.latex(result.paragraph)
             files[f"paper/{result.place}method.tex"] = f"{text}\n"
         for name, text in files.items():
             folder.save(name, text)
@@ -229,7 +228,7 @@ class _Writer:
     def _for_terminal(self) -> str:
         paragraphs = [textwrap.fill(self._best, 100)]
         for result in self._results if self._best else ():
-            tables = [result.matrix()] if result.cells else []
+            tables = [result.matrix] if result.cells else []
             if result.comparisons:
                 tables.append(paired_texts.matrix(result.comparisons))
             paragraphs += [

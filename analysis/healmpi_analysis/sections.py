@@ -5,6 +5,7 @@ A section is a table. It has figures only if its question was asked for.
 
 from __future__ import annotations
 
+import functools
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
@@ -55,7 +56,7 @@ MOST_CAVEATS = 3
 """Further ones are folded."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Result:
     """The evaluation of a task.
 
@@ -83,9 +84,15 @@ class Result:
     def is_scored(self) -> bool:
         return any(group.is_scored for group in self.task.groups)
 
+    @functools.cached_property
     def matrix(self) -> Table:
-        """Return the final scores of the algorithms by setting."""
+        """The final scores of the algorithms by setting."""
         return matrices.finals(self.standings, {"score": metrics.final_score}, "matrix")
+
+    @functools.cached_property
+    def paragraph(self) -> str:
+        """The paragraph of method."""
+        return method.paragraph(self.settings)
 
 
 @dataclass(slots=True)
@@ -108,7 +115,7 @@ def first_screen(
     """Return the title, the answer, the matrix and the main figure. problems: HTML."""
 
     def of_task(result: Result) -> str:
-        matrix = page.matrix(result.matrix(), _majority(result.task)) if result.cells else ""
+        matrix = page.matrix(result.matrix, _majority(result.task)) if result.cells else ""
         return matrix + "".join(result.figures.get("", ()))
 
     caveats = [f'<p class="warn">{escape(caveat)}</p>' for caveat in caveats_on(used)]
@@ -262,6 +269,6 @@ def paper(results: Sequence[Result], files: Sequence[str]) -> str:
     def of_task(result: Result) -> str:
         own = [name for name in files if name.startswith(f"paper/{result.place}")]
         links = [f'<a href="{escape(name)}">{escape(name.rpartition("/")[2])}</a>' for name in own]
-        return f"<p>{', '.join(links)}</p><p>{escape(method.paragraph(result.settings))}</p>"
+        return f"<p>{', '.join(links)}</p><p>{escape(result.paragraph)}</p>"
 
     return _by_task([result for result in results if result.is_scored], of_task)

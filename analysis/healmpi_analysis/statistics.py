@@ -76,6 +76,13 @@ def finite(values: Sequence[float] | np.ndarray) -> np.ndarray:
     return array[np.isfinite(array)]
 
 
+def evenly(items: np.ndarray, most: int) -> np.ndarray:
+    """Return at most `most` items, evenly spaced, including the first and the last."""
+    if not len(items):
+        return items
+    return items[np.unique(np.linspace(0, len(items) - 1, min(len(items), most)).astype(int))]
+
+
 def mean(values: Sequence[float] | np.ndarray) -> float:
     array = finite(values)
     return float(array.mean()) if array.size else np.nan

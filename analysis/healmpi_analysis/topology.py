@@ -20,6 +20,7 @@ import numpy as np
 import scipy
 
 from healmpi_analysis.source import Source
+from healmpi_analysis.statistics import evenly
 
 MOST_STARTS = 1024
 PIECE_BYTES = 32 * 1024 * 1024
@@ -136,7 +137,7 @@ def _distances(edges: np.ndarray, count: int) -> tuple[float, float]:
     nodes, first = np.unique(edges[:, 0], return_index=True)
     if len(nodes) < count:
         return np.inf, np.inf
-    starts = _evenly(count, MOST_STARTS)
+    starts = evenly(np.arange(count), MOST_STARTS)
     total_hops = 0
     diameter = 0
     for batch in itertools.batched(starts, 64, strict=False):
@@ -157,17 +158,12 @@ def _distances(edges: np.ndarray, count: int) -> tuple[float, float]:
     return total_hops / (len(starts) * (count - 1)), float(diameter)
 
 
-def _evenly(count: int, most: int) -> np.ndarray:
-    """Return all of `count` nodes, or `most` evenly spaced ones."""
-    return np.unique(np.linspace(0, count - 1, min(count, most)).astype(int))
-
-
 def _clustering(edges: np.ndarray, count: int) -> float:
     """Return the mean local clustering coefficient.
 
     A node with fewer than two neighbours counts as 0.
     """
-    nodes = _evenly(count, MOST_STARTS if count > ALL_CLUSTERED else count)
+    nodes = evenly(np.arange(count), MOST_STARTS if count > ALL_CLUSTERED else count)
     links = scipy.sparse.csr_array(
         (np.ones(len(edges)), (edges[:, 0], edges[:, 1])), (count, count)
     )

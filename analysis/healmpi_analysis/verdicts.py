@@ -38,7 +38,7 @@ from healmpi_analysis import metrics, statistics
 from healmpi_analysis.formatting import capitalized, difference, with_interval
 from healmpi_analysis.groups import Group, Task, is_central, of_full_length
 from healmpi_analysis.records import Record, by
-from healmpi_analysis.recovery import HIT_NOBODY, NEVER, episodes, fault_free_runs
+from healmpi_analysis.recovery import NEVER, episodes, fault_free_runs, is_spared
 from healmpi_analysis.results.caveats import NO_VERDICT, Side, hardly_averaged
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
 from healmpi_analysis.scenario import FAULT_FREE
@@ -229,7 +229,7 @@ def _cell(group: Group, fault_free: dict) -> Cell:
         central=is_central(group),
         bytes=statistics.mean([float(run.series["link_bytes"].sum()) for run in runs]),
         models=statistics.mean([float(run.series["model_messages"].sum()) for run in runs]),
-        not_hit=all(set(run.faults["kind"]) == {HIT_NOBODY} for run in runs),
+        not_hit=all(map(is_spared, runs)),
         score=score,
         scale=score.scale(final),
     )

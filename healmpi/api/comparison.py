@@ -15,7 +15,7 @@ from healmpi_analysis import groups, records, seeds, source
 from healmpi_analysis.records import Record
 from healmpi_analysis.study import matrices
 from healmpi_analysis.study.settings import Setting, settings_of, subject_of
-from healmpi_analysis.study.standings import standings_of
+from healmpi_analysis.study.standings import Entry, Standings, standings_of
 
 from healmpi.results.caveats import CYCLES, SECONDS
 from healmpi.results.overview import Overview
@@ -89,7 +89,7 @@ class Comparison:
             self._check(group, x or "cycle", column)
         runs = [run for group in shown for run in group.runs]
         score = runs[0].score
-        drawing = replace(curves.Curves.of_scores(settings), settings=settings)
+        drawing = replace(curves.Curves.of_scores(settings), settings=settings, left_out=0)
         if x is not None:
             drawing = replace(drawing, x=curves.AXES[SECONDS if x == "seconds" else CYCLES])
         if column != f"{AVERAGED}{score.name}_mean":
@@ -174,7 +174,10 @@ class Comparison:
         """The rows in the order of the runs, with labels and numbers of valid and invalid runs."""
         places = {path: place for place, path in enumerate(self._overviews)}
         rows = []
-        for title, entry in matrices.entries_of(list(map(standings_of, self._settings))):
+        unranked = [
+            Standings(setting, tuple(map(Entry, setting.groups))) for setting in self._settings
+        ]
+        for title, entry in matrices.entries_of(unranked):
             runs = entry.group.runs
             variant = entry.group.variant
             rows.append(

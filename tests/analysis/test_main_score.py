@@ -124,7 +124,7 @@ def test_models_that_diverge_only_with_the_fault_do_not_survive(tmp_path):
     heal, gaia = (cell for cell in matrix(task).values() if cell.scenario == WORDS)
     assert (heal.verdict, gaia.verdict) == (FAILS, HAD_LITTLE)
     assert (heal.final, heal.diverged) == (np.inf, 1)
-    assert result_of(tmp_path).matrix().rows()[0] == ["heal", "8.000 ± 0.000", "diverged"]
+    assert result_of(tmp_path).matrix.rows()[0] == ["heal", "8.000 ± 0.000", "diverged"]
     assert main([str(tmp_path), "-o", str(tmp_path / "out"), "-q", "--no-figures"]) == 0
     for name in ("answers", "runs", "score"):
         text = (tmp_path / "out" / "tables" / f"{name}.csv").read_text()

@@ -21,6 +21,7 @@ from healmpi_analysis.contest.figure import map_picture
 from healmpi_analysis.contest.grid import grid_of
 from healmpi_analysis.contest.profile import profile_picture
 from healmpi_analysis.contest.results import Contest, contest_of
+from healmpi_analysis.figures.picture import Picture
 from healmpi_analysis.groups import name_of, split_tasks
 from healmpi_analysis.records import Reading, Record, read_record
 from healmpi_analysis.results.scores import StoredScore
@@ -467,3 +468,23 @@ def test_the_report_of_real_runs_agrees_with_their_figures_of_merit(tmp_path, ca
     assert f"{first} is first (without a win)" in printed and "too few seeds  " in printed
     text = (out / "index.html").read_text()
     assert text.index('id="first"') < text.index("too few seeds</td>") < text.index('id="cost"')
+
+
+def test_an_algorithm_has_the_colour_of_the_main_figure_in_those_of_races(
+    runs, tmp_path, monkeypatch
+):
+    colours = {}
+
+    def note_colours(picture):
+        lines = [line for axes in picture.figure.axes for line in axes.lines]
+        colours[picture.name] = {line.get_label(): line.get_color() for line in lines}
+        return {}
+
+    monkeypatch.setattr(Picture, "files", note_colours)
+    monkeypatch.setattr(Picture, "pdf", lambda picture: b"")
+    in_no_race = runs("a.py:A", 1, (2, 2, 2), options={"network.profile": "aws"})
+    records = [*in_no_race, *runs("b.py:B", 1, (2, 2, 2)), *runs("ring", 1, (3, 3, 3))]
+    wanted = report.Wanted(questions=["first"])
+    report._Writer(Reading(records, [], [], []), wanted).write(tmp_path, "title", quiet=True)
+    assert colours["survive"]["a.py:A"] == "#000000"
+    assert colours["contest_profile"]["b.py:B"] == colours["survive"]["b.py:B"] != "#000000"

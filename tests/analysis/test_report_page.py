@@ -422,7 +422,7 @@ def test_centralized_training_is_a_line_in_every_figure_of_accuracy(tmp_path):
     for picture in styled(makers(group_records(records))["costs"]):
         assert lines_of(picture)["upper, all data (n=1)"][:, 1] == pytest.approx(0.97)
         assert "one node with all data" in picture.caption
-    assert result_of(tmp_path).matrix().rows()[-1] == ["upper", "0.970", "-"]
+    assert result_of(tmp_path).matrix.rows()[-1] == ["upper", "0.970", "-"]
 
 
 def test_a_report_of_centralized_training_alone_has_a_figure(tmp_path):

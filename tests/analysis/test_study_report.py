@@ -11,6 +11,7 @@ import pytest
 pytest.importorskip("matplotlib", reason="the extra `analysis` is not installed")
 
 from healmpi_analysis.cli import main
+from healmpi_analysis.figures import curves
 from healmpi_analysis.formatting import pivoted
 from healmpi_analysis.records import read_all
 from healmpi_analysis.report import make_report
@@ -102,7 +103,7 @@ def test_a_longer_run_wins_nothing(tmp_path):
     write_runs(tmp_path, "gossip", (0.7, 0.8, 0.6))
     result = result_of(tmp_path)
     assert who_is_best(result.standings).startswith("There is no verdict between runs that differ")
-    assert [text[-1] for _, text in result.matrix().rows()] == ["†", "†"]
+    assert [text[-1] for _, text in result.matrix.rows()] == ["†", "†"]
 
 
 def test_only_the_main_figure_is_drawn_unless_a_question_is_named(folder, report, tmp_path):
@@ -171,3 +172,20 @@ def test_pdflatex_compiles_a_paper_of_two_columns(report, tmp_path):
         subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, check=True, timeout=280)
     assert not re.search(r"Overfull \\hbox", (tmp_path / "a.log").read_text())
     assert "0.800 ± 0.248" in (tmp_path / "a.txt").read_text()
+
+
+def test_only_a_verdict_stands_on_a_second_line_of_its_cell(tmp_path):
+    write_runs(tmp_path, "custom", (0.7, 0.8, 0.9), **OWN | {"name": "Ours [1] tuned"})
+    write_runs(tmp_path, "heal", (0.6, 0.7, 0.8))
+    text = make_report([tmp_path], tmp_path / "report", figures=False).page.read_text()
+    assert "<td>Ours [1] tuned minus heal</td>" in text
+    assert ">+10.0 [+10.0, +10.0]<br>better</td>" in text
+
+
+def test_the_caption_says_when_settings_are_left_out(folder, monkeypatch):
+    records = read_all([folder]).records
+    assert "Only" not in main_figure(records).caption
+    monkeypatch.setattr(curves, "MOST_PANELS", 1)
+    picture = main_figure(records)
+    assert len(picture.figure.axes) == 1
+    assert picture.caption.endswith(" Only the first 1 of 2 settings are shown.")

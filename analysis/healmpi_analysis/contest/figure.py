@@ -10,7 +10,7 @@ import itertools
 import math
 import textwrap
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any
 
 import pandas as pd
@@ -50,8 +50,8 @@ _CAPTION = (
 )
 
 
-def map_picture(contest: Contest) -> Picture:
-    """Draw the races that grid.py selects."""
+def map_picture(contest: Contest, algorithms: Collection[str] = ()) -> Picture:
+    """Draw the races that grid.py selects. algorithms: see `looks_of`."""
     grid = grid_of(contest)
     finished = [result for result in contest.judged if result.lead]
     survivals = holm([result.lead.ratio for result in finished if result.lead])
@@ -66,7 +66,7 @@ def map_picture(contest: Contest) -> Picture:
     axes = figure.subplots()
     _name_axes(axes, grid, len(contest.results))
 
-    looks = looks_of([entry.group for entry in contest.entries])
+    looks = looks_of([entry.group for entry in contest.entries], algorithms)
     has_one_target = len({result.target for result in grid.results}) == 1
     for x, column in enumerate(grid.columns):
         results = {cell.row: cell.result for cell in column}

@@ -7,6 +7,7 @@ of the fastest time. A race in which one of its seeds misses the target takes in
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 
 import numpy as np
 from matplotlib.ticker import NullLocator, PercentFormatter
@@ -31,12 +32,12 @@ def slowdowns(contest: Contest) -> dict[str, list[float]]:
     return factors
 
 
-def profile_picture(contest: Contest) -> Picture:
-    """Draw a line for each algorithm. The legend begins with the best."""
+def profile_picture(contest: Contest, algorithms: Collection[str] = ()) -> Picture:
+    """Draw a line for each algorithm. The legend begins with the best. algorithms: see `looks_of`."""
     factors = {name: np.sort(values) for name, values in slowdowns(contest).items()}
     end = _MARGIN * max(values[values < math.inf].max(initial=2) for values in factors.values())
     races = len(contest.judged)
-    looks = looks_of([entry.group for entry in contest.entries])
+    looks = looks_of([entry.group for entry in contest.entries], algorithms)
     figure = new_figure(max(3.6, 0.22 * len(factors)), width_in=8)
     axes = figure.subplots()
 

@@ -17,8 +17,8 @@ from healmpi_analysis.files import stored_options
 from healmpi_analysis.formatting import DASH, Column, Table, listed, number, score_number, short
 from healmpi_analysis.groups import HOW_IT_IS_RECORDED, OF_A_TASK, differences
 from healmpi_analysis.ratios import AT_LEAST, AT_MOST, UNDECIDED, Ratio
-from healmpi_analysis.records import Record, by
-from healmpi_analysis.recovery import HIT_NOBODY
+from healmpi_analysis.records import by
+from healmpi_analysis.recovery import is_spared
 from healmpi_analysis.scenario import flatten
 from healmpi_analysis.statistics import FEWEST_SEEDS
 
@@ -325,20 +325,13 @@ def _note(contest: Contest) -> str:
     races = [result.race for result in contest.results]
     for faults, alike in by(races, lambda race: race.faults).items():
         groups = [group for race in alike for group in race.groups]
-        if spared := sorted(
-            {group.variant for group in groups if all(map(_is_spared, group.runs))}
-        ):
+        if spared := sorted({group.variant for group in groups if all(map(is_spared, group.runs))}):
             note += f" '{faults}' hit no node of {listed(spared)}."
     if plans := dict.fromkeys(race.plan for race in races if race.plan != race.faults):
         note += f" The faults in full: {'; '.join(plans)}."
     if contest.alone:
         note += f" Left out, with only one algorithm: {contest.alone} of the races."
     return note
-
-
-def _is_spared(run: Record) -> bool:
-    """Whether the faults hit nobody, as the death of hubs does in a run without hubs."""
-    return set(run.faults["kind"]) == {HIT_NOBODY}
 
 
 def entry_table(contest: Contest) -> Table:

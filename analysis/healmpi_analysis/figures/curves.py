@@ -78,6 +78,7 @@ class Curves:
     - curve_of: the line of a group's runs, one for each seed, and its band
     - score: what the lines are; None if they are no score
     - algorithms: those of the whole report, which all get different colours
+    - left_out: the number of further settings, which have no panel
     """
 
     settings: Sequence[Setting]
@@ -86,18 +87,19 @@ class Curves:
     curve_of: Callable[[Sequence[Record]], MeanCurve]
     score: StoredScore | None
     algorithms: Collection[str] = ()
+    left_out: int = 0
 
     @classmethod
     def of_scores(cls, settings: Sequence[Setting], algorithms: Collection[str] = ()) -> Curves:
         """The main score, in the first MOST_PANELS settings."""
-        groups = [group for setting in settings[:MOST_PANELS] for group in setting.groups]
+        shown = settings[:MOST_PANELS]
+        groups = [group for setting in shown for group in setting.groups]
         runs = [run for group in groups for run in group.runs]
         score = score_of(groups)
         x = axis_of(runs)
         label = with_unit(score) + metrics.of_held_models(runs, "\n")
-        return cls(
-            settings[:MOST_PANELS], x, label, lambda own: main_score(own, x.at), score, algorithms
-        )
+        left_out = len(settings) - len(shown)
+        return cls(shown, x, label, lambda own: main_score(own, x.at), score, algorithms, left_out)
 
     def picture(self, columns: int) -> Picture:
         """Return the figure for so many columns of a paper, with its caption."""
@@ -105,6 +107,9 @@ class Curves:
             figure = style.new_figure(1.0)
             self.draw(figure, columns)
         caption = "Means over live nodes and seeds; bands are 95 % intervals over seeds."
+        if self.left_out:
+            count = len(self.settings)
+            caption += f" Only the first {count} of {count + self.left_out} settings are shown."
         title = heading("{} by fault", self.score) if self.score else self.y_label
         return Picture(figure, caption, "survive", title, wide=True)
 

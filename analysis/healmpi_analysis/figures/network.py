@@ -20,7 +20,6 @@ from healmpi_analysis.figures.style import (
     FAULT,
     GREY,
     Palette,
-    evenly,
     label_cycles,
     legend_below,
     logarithmic,
@@ -32,6 +31,7 @@ from healmpi_analysis.groups import Group
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import episodes, recoveries
 from healmpi_analysis.source import open_source
+from healmpi_analysis.statistics import evenly
 from healmpi_analysis.topology import Measures, Moment, moment_of, recorded
 from healmpi_analysis.topology import measures as measures_of
 

@@ -394,10 +394,3 @@ def chunks(items: Sequence, most: int = MOST_LINES) -> list[Sequence]:
     pieces = -(-len(items) // most)
     size = -(-len(items) // max(1, pieces))
     return [items[start : start + size] for start in range(0, len(items), max(1, size))]
-
-
-def evenly(items: np.ndarray, most: int) -> np.ndarray:
-    """Return at most `most` items, evenly spaced, including the first and the last."""
-    if not len(items):
-        return items
-    return items[np.unique(np.linspace(0, len(items) - 1, min(len(items), most)).astype(int))]

@@ -44,7 +44,7 @@ def per_rank(timed: Sequence[Group], detailed: int) -> Iterator[Picture]:
 def _ranks(group: Group) -> np.ndarray:
     """Return ranks with recorded times, evenly spaced."""
     known = np.flatnonzero(np.isfinite(group.runs[0].rank_seconds).all(axis=1))
-    return style.evenly(known, MOST_RANKS)
+    return statistics.evenly(known, MOST_RANKS)
 
 
 def _draw_ranks(axes: Axes, group: Group, ranks: np.ndarray) -> None:

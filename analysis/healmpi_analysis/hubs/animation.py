@@ -11,7 +11,6 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi_analysis.figures.style import evenly
 from healmpi_analysis.formatting import capitalized, score_number, with_unit
 from healmpi_analysis.hubs.story import Story, named
 from healmpi_analysis.hubs.timeline import Block, blocks, ids
@@ -20,6 +19,7 @@ from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import Episode, episodes
 from healmpi_analysis.results.curves import Attacks
 from healmpi_analysis.source import Source, open_source
+from healmpi_analysis.statistics import evenly
 from healmpi_analysis.topology import overlay
 
 MOST_NODES, MOST_FRAMES, MOST_LINKS = 120, 120, 600

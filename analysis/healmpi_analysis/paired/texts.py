@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pandas as pd
 
 from healmpi_analysis import formatting
-from healmpi_analysis.formatting import DASH, Column, Table, pivoted, with_unit
+from healmpi_analysis.formatting import DASH, Column, Table, TwoLines, pivoted, with_unit
 from healmpi_analysis.paired.differences import Comparison
 from healmpi_analysis.results.scores import ACCURACY
 from healmpi_analysis.statistics import FEWEST_SEEDS
@@ -26,7 +26,7 @@ def matrix(comparisons: Sequence[Comparison]) -> Table:
     """A row for each opponent, and a column for each setting. They must be of one task."""
     cells = {}
     for duel in comparisons:
-        text = f"{with_interval(duel)} {duel.verdict}" if duel.is_shown else duel.verdict
+        text = TwoLines(with_interval(duel), duel.verdict) if duel.is_shown else duel.verdict
         cells[f"{duel.algorithm} minus {duel.opponent}", duel.setting] = text
     score = comparisons[0].score
     unit = "points of accuracy" if score == ACCURACY else with_unit(score)

@@ -13,6 +13,7 @@ from healmpi_analysis.formatting import (
     DASH,
     Bold,
     Table,
+    TwoLines,
     Underlined,
     decimals,
     extent,
@@ -129,7 +130,7 @@ def survival(settings: Sequence[Setting], cells: Cells) -> Table:
             return f"{words}: {'no node is left' if cell.died_out else 'diverges'}"
         if cell.not_hit or np.isnan(cell.loss_low):
             return words
-        return f"{verdicts.effect(cell)} {words}"
+        return TwoLines(verdicts.effect(cell), words)
 
     note = "Compared with the same seeds without the fault, with 95 % intervals."
     return pivoted("survival", "Effect of each fault", note, _by_fault(settings, cells, text))

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from healmpi_analysis import metrics
 from healmpi_analysis.caveats import caveats_on
 from healmpi_analysis.formatting import extent, listed, plural
-from healmpi_analysis.groups import Group, data_and_model, is_own, name_of, suite_of
+from healmpi_analysis.groups import Group, data_and_model, is_own, name_of
 from healmpi_analysis.records import Record, by
 from healmpi_analysis.scenario import FAULT_FREE
 from healmpi_analysis.study.settings import Setting
@@ -138,7 +138,7 @@ def _length(run: Record) -> str:
 
 def _tuning(runs: Sequence[Record]) -> str:
     def tried(run: Record) -> str:
-        tuning = suite_of(run).get("tuning", {})
+        tuning = run.suite.get("tuning", {})
         options = [
             f"{option} among {listed([*map(str, values)])}"
             for option, values in tuning.get("tried", {}).items()
