@@ -135,7 +135,7 @@ def _typed(
 
 def _converted(dtype: type, origin: np.ndarray | float, x: np.ndarray) -> np.ndarray:
     """Samples in a type, after the offsets of their features were subtracted in float64."""
-    converted = np.ascontiguousarray(x, dtype)
+    converted: np.ndarray = np.ascontiguousarray(x, dtype)
     for feature in np.flatnonzero(origin):
         converted[:, feature] = x[:, feature].astype(np.float64) - np.take(origin, feature)
     return converted

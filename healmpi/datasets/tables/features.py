@@ -222,7 +222,7 @@ def encoded(table: Table, features: Sequence[Feature], rows: np.ndarray | slice)
         first, *waves = dates.features(values, cycles).T if feature.is_time else [values]
         offset = 0.0 if table.reading.unscaled else origins(first[:, None], table.peers)[0]
         names += dates.names(name, cycles)
-        columns += [np.float32(first - offset), *map(np.float32, waves)]
+        columns += [column.astype(np.float32) for column in (first - offset, *waves)]
         origin += [offset, *[0.0] * len(waves)]
     # A letter or word in each column can be a window of a text.
     letters = np.unique(texts, return_inverse=True)[1].astype(np.float32)
