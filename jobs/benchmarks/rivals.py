@@ -1,9 +1,12 @@
 """Compares the speed of healmpi with pfl-research, BlazeFL and decentralizepy, at equal work.
 
-    python jobs/benchmarks/rivals.py [--turns 3] [--only cnn] [--programs pfl] [--nodes 100]
+    pip install --ignore-requires-python --target rivals --no-deps pfl blazefl smallworld \\
+        'dp-accounting<0.6' prv-accountant
+    PYTHONPATH=rivals:decentralizepy/src python jobs/benchmarks/rivals.py [--only cnn]
 
-A turn takes about three minutes. A program that cannot be imported is left out. decentralizepy needs
-Linux with user namespaces and `ip`.
+pfl declares Python up to 3.12. decentralizepy is a clone of its repository, and needs Linux with
+user namespaces and `ip`. Further packages are those of healmpi's extra `test`. A program that is
+not installed is left out. A turn takes about three minutes.
 
 All run FedAvg on one thread, with the same network, first weights, shards, batches and plain
 SGD, and without evaluation. Each turn has a new seed, and reverses the order of the programs.
@@ -57,6 +60,8 @@ def main() -> None:
     parser.add_argument("--programs", nargs="*", choices=RIVALS, default=RIVALS, help="the rivals")
     options = parser.parse_args()
     names = ["healmpi", *filter(importlib.util.find_spec, options.programs)]
+    if "decentralizepy" in names:
+        parser.require("ip")
     if missing := [name for name in options.programs if name not in names]:
         print(f"Not installed, and so left out: {', '.join(missing)}.")
     torch.set_num_threads(1)

@@ -1,6 +1,6 @@
 """FedAvg in pfl-research (Granqvist et al. 2024), with torch's fused SGD.
 
-`use_torch_compile` compiles only the calls of pfl's own wrapper, which training does not make.
+`use_torch_compile` would compile nothing: training calls `loss`, which bypasses the compiled wrapper.
 """
 
 from __future__ import annotations
