@@ -18,6 +18,8 @@ dependencies:
   - threadpoolctl>=3.5
   - pyarrow>=25
   - charset-normalizer>=3.5
+  - numba>=0.63.1
+  - llvmlite>=0.46
   # MPI; for MPICH use mpich>=5.0 instead of openmpi
   - mpi4py>=4.1.1
   - openmpi>=5.0.11

@@ -1,4 +1,4 @@
-"""Compiles the optional kernel, installs the launcher's hook, and writes the git commit into builds.
+"""Installs the launcher's hook, and writes the git commit into builds.
 
 All else is in pyproject.toml.
 """
@@ -6,20 +6,9 @@ All else is in pyproject.toml.
 import runpy
 from pathlib import Path
 
-from setuptools import Extension, setup
+from setuptools import setup
 from setuptools.command.build_py import build_py
 from setuptools.command.sdist import sdist
-
-# Without a compiler, numpy does the kernel's work. Both must give the same bits, so the last two
-# flags override any CFLAGS that would change rounding.
-KERNEL = Extension(
-    "healmpi.algorithms.codecs.c_kernel",
-    sources=["healmpi/algorithms/codecs/c_kernel.c"],
-    extra_compile_args=["-O3", "-g0", "-fno-wrapv", "-fno-fast-math", "-ffp-contract=off"],
-    extra_link_args=["-pthread"],
-    py_limited_api=True,
-    optional=True,
-)
 
 HOOK = "healmpi/peer/launch/hook/healmpi-launch.pth"
 
@@ -49,8 +38,4 @@ class SourceWithCommit(sdist):
         write_commit(base_dir)
 
 
-setup(
-    cmdclass={"build_py": BuildWithCommit, "sdist": SourceWithCommit},
-    ext_modules=[KERNEL],
-    options={"bdist_wheel": {"py_limited_api": "cp311"}},
-)
+setup(cmdclass={"build_py": BuildWithCommit, "sdist": SourceWithCommit})

@@ -24,7 +24,7 @@ place=.venv versions=constraints.txt extras=openmpi,ledger,analysis,benchmarks,t
 [ "$what" != lowest ] || place=.venv-lowest versions=.venv-lowest/constraints.txt
 
 # A stamp file records the sources of an installation, so that later calls can skip it.
-stamp() { cat pyproject.toml setup.py healmpi/algorithms/codecs/c_kernel.c constraints.txt jobs/setup.sh | sha256sum | cut -c1-16; }
+stamp() { cat pyproject.toml setup.py constraints.txt jobs/setup.sh | sha256sum | cut -c1-16; }
 done_already() { [ -f "$1/healmpi-$2" ] && [ "$(cat "$1/healmpi-$2")" = "$(stamp)" ]; }
 
 require_version() {
@@ -135,6 +135,8 @@ if ! done_already "$place" "$what"; then
     stamp > "$place/healmpi-$what"
 fi
 "$place/bin/python" -m compileall -q healmpi analysis/healmpi_analysis || true
+# Otherwise the first peer would compile the kernel.
+"$place/bin/python" -c 'from healmpi.algorithms.codecs import changes; changes.load_kernel()' 2> /dev/null || true
 for one in "${others[@]}"; do wait "$one"; done
 
 if [ "$what" = test ]; then

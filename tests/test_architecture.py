@@ -78,6 +78,8 @@ ALLOWED_IMPORTERS = {
     "cryptography": ("ledger/", "peer/keys/certificates.py"),
     **dict.fromkeys(("libipld", "web3"), ("ledger/",)),
     "h5py": ("results/",),
+    "numba": ("algorithms/codecs/kernel.py", "machine/compiler.py"),
+    "llvmlite": ("machine/compiler.py", "machine/machine_code.py"),
     "healmpi_analysis": ("api/comparison.py",),
     "fcntl": ("files/locks.py", "peer/launch/addresses.py"),
     "zmq": ("transport/tcp/", "peer/keys/links.py"),

@@ -81,8 +81,6 @@ def add_parser(commands: argparse._SubParsersAction) -> None:
 @by_first_rank
 def execute(options: argparse.Namespace) -> int:
     _check(options)  # before torch is loaded
-    from healmpi.algorithms.codecs import changes
-    from healmpi.peer.protocol.membership.freshness_alert import INSTALL_KERNEL
     from healmpi.peer.simulation.machines import Machines
     from healmpi.peer.simulation.prediction import ddp_step_s
     from healmpi.peer.simulation.round_costs import measured_costs
@@ -110,8 +108,6 @@ def execute(options: argparse.Namespace) -> int:
         f"work of a round         {costs.loop_s:,.3f} s in the loop, {costs.background_s:,.3f} s beside it"
     )
     print(f"advice                  {advice}")
-    if not changes.IS_COMPILED:
-        print(f"The C kernel is missing: {INSTALL_KERNEL}.")
     print(UNKNOWN)
     return VALID
 

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from healmpi.algorithms.codecs.changes import load_kernel
 from healmpi.learning.privacy.options import SAMPLE
 from healmpi.option_tables import File
 from healmpi.peer.arguments import Arguments
@@ -516,6 +517,7 @@ def _part_of(
     model: nn.Module, options: Any, group: Any, given: Arguments, team: Mapping[str, str] | None
 ) -> Stage | Site:
     """team: see BorrowedModel."""
+    load_kernel()  # before any deadline begins
     if group is not None:
         return Site(model, group, lambda: read_plan(options), given, team)
     plan = read_plan(options)

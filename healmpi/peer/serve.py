@@ -11,6 +11,7 @@ import logging
 import time
 from collections.abc import Callable
 
+from healmpi.algorithms.codecs.changes import load_kernel
 from healmpi.peer.checkpoint.folder import Folder
 from healmpi.peer.checkpoint.migrations import migrated_for_hub
 from healmpi.peer.hub_folders import HubFolders
@@ -46,6 +47,7 @@ def serve(
 
     - interval: the ticks between two checkpoints
     """
+    load_kernel()  # before any peer waits for an answer
     has_saved = True
     leader = None
     with contextlib.closing(HubFolders(folder, interval)) as folders:

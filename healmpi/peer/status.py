@@ -8,7 +8,6 @@ from healmpi.peer.keys.certificates import date_of
 from healmpi.peer.protocol import description
 from healmpi.peer.protocol.environment import SMALL
 from healmpi.peer.protocol.membership import access_log, progress_table
-from healmpi.peer.protocol.membership.freshness_alert import INSTALL_KERNEL
 from healmpi.peer.protocol.membership.progress_table import (
     HAS_FINISHED,
     HAS_FOLDER,
@@ -72,7 +71,7 @@ class TeamStatus(dict[str, Any]):
     - limit: what keeps averages from being more frequent: "link", "processor", "options", slower
       "peers", or None
     - step_factor: by which the steps of its Adam or Muon are lengthened; 1 for SGD
-    - lacks_kernel: whether it quantizes without the C kernel, which is far slower
+    - lacks_kernel: false, since every installation has the compiled kernel
     - has_checkpoint: whether it keeps a folder
     - saved_progress, since_save_s: the steps of its last good save, and the time since; None
       before the first one since its start
@@ -103,8 +102,6 @@ class TeamStatus(dict[str, Any]):
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         saves = [_saves_of(member) for member in members if member["has_checkpoint"]]
         table = [_line(row, widths) for row in rows]
-        slow = [member["address"] for member in members if member["lacks_kernel"]]
-        table += [f"{address} lacks the C kernel: {INSTALL_KERNEL}" for address in slow]
         return "\n".join([head, *table, *self._accesses(), *self._expiries(), *saves])
 
     def _expiries(self) -> list[str]:

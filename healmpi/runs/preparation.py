@@ -16,6 +16,8 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 
 from healmpi import streams
+from healmpi.algorithms.codecs.changes import load_kernel
+from healmpi.algorithms.codecs.codec import FEW_BITS
 from healmpi.clocks.choose import clock_of
 from healmpi.clocks.load import AS_DECLARED
 from healmpi.clocks.lockstep.clock import Lockstep
@@ -182,6 +184,8 @@ def prepare(config: Config, ranks: Ranks, sharers: int = 0, keeps_state: bool = 
     gpu = ranks.local_rank() if config.learner.device == "cuda" else None
     peak_before = memory.peak_bytes()
     with ranks.refuse_together():
+        if config.rule.codec in FEW_BITS:
+            load_kernel()  # before anything is timed or has a deadline
         loaded = _loaded(config, ranks)
         sizes = _footprint(config, loaded.data, loaded.parts)
     expected_bytes(sizes._replace(is_preliminary=True))  # building a large model could kill a rank

@@ -18,7 +18,7 @@ In `gpu` the model is in bfloat16, so its tensors take the path of a GPU's, bloc
 SGD changes all values, and then sleeps until 0.3 s are over. The time in `peer.step()` is added to
 that. Further memory is the peak of a process above its bare model, from joining to closing.
 
-To measure another version, put its checkout, with its C kernel, into PYTHONPATH.
+To measure another version, put its checkout into PYTHONPATH.
 """
 
 from __future__ import annotations

@@ -72,6 +72,8 @@ def test_the_analysis_package_has_the_version_and_packages_of_healmpi_without_to
         "threadpoolctl",
         "pyarrow",
         "charset-normalizer",
+        "numba",
+        "llvmlite",
     )
     assert set(alone["project"]["dependencies"]) == {
         one for one in wanted if split(one)[0] not in only_for_runs

@@ -350,12 +350,11 @@ def checkout(tmp_path: Path) -> Path:
     The folders `usual` and `named` beside it offer different versions of torch.
     """
     folder = tmp_path / "checkout"
-    for name in ("jobs", "healmpi/algorithms/codecs", "analysis/healmpi_analysis"):
+    for name in ("jobs", "healmpi", "analysis/healmpi_analysis"):
         (folder / name).mkdir(parents=True)
     shutil.copy(ROOT / "jobs" / "setup.sh", folder / "jobs")
     shutil.copy(ROOT / ".python-version", folder)
     (folder / "setup.py").touch()
-    (folder / "healmpi/algorithms/codecs/c_kernel.c").touch()
     (folder / "backend.py").write_text(BACKEND)
     (folder / "pyproject.toml").write_text(
         '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'

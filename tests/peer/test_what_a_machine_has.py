@@ -1,4 +1,4 @@
-"""A peer finds idle cores, and says if the C kernel or Linux is missing."""
+"""A peer finds idle cores, and says if Linux is missing."""
 
 import itertools
 import os
@@ -9,10 +9,8 @@ from types import SimpleNamespace
 import pytest
 from support.peer.protocol.peer_network import Network
 
-from healmpi.algorithms.codecs import changes
 from healmpi.machine import cgroups
 from healmpi.peer import idle_cores
-from healmpi.peer.status import status_of
 
 V1 = {
     "groups": "5:cpuset:/other\n4:cpu,cpuacct:/job/step\n",
@@ -56,17 +54,13 @@ def test_only_the_own_idle_cores_count_and_only_within_the_quota(
     assert cores.count() == count
 
 
-@pytest.mark.parametrize("is_compiled", [False, True])
-def test_the_status_and_the_warning_name_a_missing_kernel(monkeypatch, caplog, is_compiled):
-    monkeypatch.setattr(changes, "IS_COMPILED", is_compiled)
+def test_a_warning_says_if_the_processor_limits_the_averages(caplog):
     team = Network()
     for number in 0, 1:
         team.add(number, [0][:number])
         team.loops[number]._clock_ns = itertools.count(step=200_000_000).__next__
     team.until(lambda: "The processor limits" in caplog.text, "a warning")
-    status = status_of("0", 0, 0, team.members[0].progress.present)
-    assert ("1 lacks the C kernel" in str(status)) is not is_compiled
-    assert ("lacks the C kernel" in caplog.text) is not is_compiled
+    assert "leave a core free" in caplog.text
 
 
 def test_on_another_system_a_sentence_says_what_is_needed():

@@ -1,7 +1,7 @@
 """Packs differences into 4 or 2 bits for the messages of a run, with a Peer's quantizer (changes.py).
 
 A packed vector is a float32 array that holds other bits, as in packing.py. It has the format of
-numpy_kernel.py, except that the codes of the last block fill only the words that they need. With
+block_format.py, except that the codes of the last block fill only the words that they need. With
 its padding, a slice of 30 values would be longer than in float32.
 
 Rounding is biased and coarse, so a caller that sends differences adds each error to later ones.
@@ -14,14 +14,8 @@ import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.codecs import changes
+from healmpi.algorithms.codecs.block_format import BLOCK, PEAK_LIMIT, SMALLEST_PEAK, UPPER_HALF
 from healmpi.algorithms.codecs.codec import FEW_BITS
-from healmpi.algorithms.codecs.numpy_kernel import (
-    BLOCK,
-    PEAK_LIMIT,
-    SMALLEST_PEAK,
-    UPPER_HALF,
-    join_codes,
-)
 from healmpi.algorithms.codecs.packing import uniform_noise, words_of_few_bits
 
 NAN_SCALES = 0xFFFFFFFF
@@ -48,7 +42,10 @@ def pack_unbiased(codec: str, values: np.ndarray) -> np.ndarray:
     peaks = np.maximum(np.abs(blocks).max(axis=1, keepdims=True), SMALLEST_PEAK)
     noise = uniform_noise(values, blocks.size).reshape(blocks.shape)
     scales, codes = (_random_steps if bits == 4 else _random_levels)(blocks, peaks, noise)
-    padded = np.concatenate([scales.ravel(), join_codes(bits, codes).ravel()])
+    rows = codes.astype(np.uint32).reshape(len(codes), -1, 8 * bits)
+    rows <<= np.arange(0, 32, bits, dtype=np.uint32)[:, None]
+    words = np.einsum("brw->bw", rows)  # faster than sum
+    padded = np.concatenate([scales.ravel(), words.ravel()])
     return _with_length(padded, length, bits, len(values)).view(np.float32)
 
 

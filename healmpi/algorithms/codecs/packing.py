@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from healmpi.algorithms.codecs import numpy_kernel
+from healmpi.algorithms.codecs import block_format
 
 BLOCK = 1024
 """Number of floats with a common scale."""
@@ -147,7 +147,7 @@ def unpack_int8(packed: np.ndarray) -> np.ndarray:
 
 def words_of_few_bits(bits: int, size: int) -> int:
     """Number of words that few_bits.py needs for this many differences."""
-    return -(-size // numpy_kernel.BLOCK) + -(-size * bits // 32)
+    return -(-size // block_format.BLOCK) + -(-size * bits // 32)
 
 
 # Changes: the largest ones of each block, with their places.

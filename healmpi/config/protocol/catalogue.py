@@ -47,7 +47,8 @@ AUTO = "auto"
 
 # Elevator imports its vectorized form itself, in the runs that use it.
 TOPOLOGIES = discover(overlay, Topology, skipped=["healmpi.overlay.elevator.arrays"])
-RULES = discover(algorithms, Rule)
+# Only the compiler's process imports the kernel, and with it numba.
+RULES = discover(algorithms, Rule, skipped=["healmpi.algorithms.codecs.kernel"])
 AVERAGES = discover(averages, Average)
 
 

@@ -77,6 +77,7 @@ class _Fragment:
 
 def measured_costs(parameters: int, peers: int, codec: str, is_bfloat16: bool) -> RoundCosts:
     """is_bfloat16: the model is in bfloat16."""
+    changes.load_kernel()
     layout = Layout.of(parameters, 0, {})
     count = len(layout.fragments)
     head = np.random.default_rng(0).standard_normal(layout.longest, np.float32)

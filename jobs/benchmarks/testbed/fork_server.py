@@ -77,6 +77,8 @@ def server(listener: int) -> None:
     for module in pkgutil.walk_packages(healmpi.__path__, "healmpi."):
         if module.name == "healmpi.ledger.anchor":
             continue  # its packages change the recursion limit
+        if module.name in ("healmpi.algorithms.codecs.kernel", "healmpi.machine.compiler"):
+            continue  # only the compiler's process imports numba
         if module.name == "healmpi.api.interval_table":
             continue  # pandas would take pyarrow to be absent
         if module.name in (

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from healmpi.algorithms.codecs.numpy_kernel import BLOCK
+from healmpi.algorithms.codecs.block_format import BLOCK
 from healmpi.peer.protocol.averaging.streamed import StreamedRunner
 from healmpi.peer.protocol.layout import Layout
 from healmpi.peer.protocol.snapshot import Snapshot

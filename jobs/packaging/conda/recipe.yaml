@@ -11,8 +11,7 @@ source:
 
 build:
   noarch: python
-  # A package for all platforms cannot contain the optional C kernel.
-  script: CC=false python -m pip install --no-deps --no-build-isolation .
+  script: python -m pip install --no-deps --no-build-isolation .
   python:
     entry_points:
       - healmpi = healmpi.cli.dispatch:main
@@ -36,6 +35,8 @@ requirements:
     - threadpoolctl >=3.5
     - pyarrow >=25
     - charset-normalizer >=3.5
+    - numba >=0.63.1
+    - llvmlite >=0.46
     - mpi4py >=4.1.1
 
 tests:

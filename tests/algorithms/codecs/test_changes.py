@@ -1,13 +1,11 @@
-"""Packed changes lose nothing, shrink the error, and have the same bits with each kernel."""
+"""Packed changes lose nothing, shrink the error, and keep their bits."""
 
-import importlib.util
+import hashlib
 import os
 import shutil
 import struct
 import subprocess
 import sys
-import sysconfig
-import zipfile
 from pathlib import Path
 
 import numpy as np
@@ -15,31 +13,19 @@ import pytest
 import torch
 from support.launch import ROOT
 
-from healmpi.algorithms.codecs import changes, numpy_kernel
+from healmpi.algorithms.codecs import changes
 from healmpi.algorithms.codecs.changes import (
     CODECS,
     add_unpacked,
     is_sound,
     pack,
     packed_bytes,
-    rebased,
+    rebase,
 )
 
 COUNTS = (0, 1, 2, 255, 256, 257, 300, 70_001)
-C_SOURCE = "healmpi/algorithms/codecs/c_kernel.c"
-HEADERS = Path(sysconfig.get_path("include"))
 
 each_codec = pytest.mark.parametrize("codec", CODECS)
-needs_compiler = pytest.mark.skipif(
-    not shutil.which("gcc") or not (HEADERS / "Python.h").exists(),
-    reason="no gcc, or no headers of Python",
-)
-
-
-@pytest.fixture(params=["numpy_kernel", "c_kernel"])
-def kernel(request, monkeypatch):
-    module = pytest.importorskip(f"healmpi.algorithms.codecs.{request.param}")
-    monkeypatch.setattr(changes, "_kernel", module)
 
 
 def gaussian(*shape: int) -> np.ndarray:
@@ -93,7 +79,7 @@ def test_the_lengths_are_whole_words_with_one_word_of_scales_for_each_block():
     ],
     ids=CODECS,
 )
-def test_bytes_mean_what_the_format_says(kernel, codec, start, usual, others):
+def test_bytes_mean_what_the_format_says(codec, start, usual, others):
     packed = np.frombuffer(start.ljust(packed_bytes(codec, 256), b"\0"), np.uint8)
     assert unpacked(codec, packed, 256).tolist() == [others.get(i, usual) for i in range(256)]
 
@@ -102,7 +88,7 @@ def test_bytes_mean_what_the_format_says(kernel, codec, start, usual, others):
 
 
 @each_codec
-def test_the_error_is_what_was_due_less_what_was_sent(kernel, codec):
+def test_the_error_is_what_was_due_less_what_was_sent(codec):
     for count in COUNTS:
         error, values, base = gaussian(3, count)
         due = error + np.float32(0.3) * (values - base)
@@ -117,7 +103,7 @@ def test_the_error_is_what_was_due_less_what_was_sent(kernel, codec):
 
 
 @each_codec
-def test_the_error_of_each_block_shrinks(kernel, codec):
+def test_the_error_of_each_block_shrinks(codec):
     """Sending only a block's largest value would remove at least a 256th."""
     for count in COUNTS:
         error = varied(count, seed=count)
@@ -127,7 +113,7 @@ def test_the_error_of_each_block_shrinks(kernel, codec):
 
 
 @each_codec
-def test_a_steady_change_arrives_in_full(kernel, codec):
+def test_a_steady_change_arrives_in_full(codec):
     change = varied(4096, seed=2)
     error, zeros, total = np.zeros((3, 4096), np.float32)
     for _ in range(200):
@@ -143,14 +129,14 @@ def test_a_steady_change_arrives_in_full(kernel, codec):
         ("int2", 0.1175),
     ],
 )
-def test_gaussian_values_have_the_squared_error_of_theory(kernel, codec, expected):
+def test_gaussian_values_have_the_squared_error_of_theory(codec, expected):
     """A 12th of the squared step, with a peak near 3.06; for 2 bits and 1, that of Lloyd-Max."""
     values = gaussian(65536)
     assert np.mean((rounded(codec, values) - values) ** 2) == pytest.approx(expected, rel=0.03)
 
 
 @each_codec
-def test_untouched_rows_stay_zero(kernel, codec):
+def test_untouched_rows_stay_zero(codec):
     for width in (0, 1, 3, 16, 64, 240):
         values = gaussian(8, 256)
         values[:, width:] = 0
@@ -160,36 +146,36 @@ def test_untouched_rows_stay_zero(kernel, codec):
 
 
 @each_codec
-def test_a_spike_among_noise_arrives_at_once(kernel, codec):
+def test_a_spike_among_noise_arrives_at_once(codec):
     values = gaussian(512)
     values[[5, 300]] = 200, -200
     assert rounded(codec, values)[[5, 300]] == pytest.approx([200, -200], rel=0.01)
 
 
 @each_codec
-def test_padding_does_not_count_as_zeros(kernel, codec):
+def test_padding_does_not_count_as_zeros(codec):
     values = np.array([7, -1] * 10, np.float32)
     assert rounded(codec, values) == pytest.approx(values, rel=0.01)
 
 
 @pytest.mark.parametrize("codec", ["int8", "int4", "int2"])
-def test_tiny_changes_wait_in_the_error(kernel, codec):
+def test_tiny_changes_wait_in_the_error(codec):
     values = varied(5000, seed=3, powers=(-149, -95))
     error = values.copy()
     assert not pack(codec, error).any()
     assert np.array_equal(error, values)
 
 
-def test_rebased_values_keep_their_distance(kernel):
+def test_rebased_values_keep_their_distance():
     for count in COUNTS:
         values, base, offer = gaussian(3, count)
         expected = (values - base) + offer
-        rebased(values, base, offer, values)
+        rebase(values, base, offer)
         assert np.array_equal(values, expected), count
 
 
 @pytest.mark.parametrize("has_bfloat16_base", [False, True])
-def test_halves_have_the_arithmetic_of_torchs_bfloat16(kernel, has_bfloat16_base):
+def test_halves_have_the_arithmetic_of_torchs_bfloat16(has_bfloat16_base):
     for count in COUNTS:
         vectors = gaussian(3, count)
         narrow = torch.from_numpy(vectors).bfloat16()
@@ -204,7 +190,7 @@ def test_halves_have_the_arithmetic_of_torchs_bfloat16(kernel, has_bfloat16_base
         assert torch.equal(narrow[0], ((values - base) + offer).bfloat16())
 
 
-def test_rounding_to_halves_keeps_what_is_not_finite(kernel):
+def test_rounding_to_halves_keeps_what_is_not_finite():
     words = np.array([0x7F800001, 0xFFFFFFFF, 0x7F800000, 0x7F7FFFFF], np.uint32)
     assert str(changes.widened(words.view(np.float32))) == "[nan nan inf inf]"
 
@@ -227,7 +213,7 @@ def test_threads_change_no_bit(codec):
 
 
 @each_codec
-def test_only_blocks_that_are_not_finite_are_dropped(kernel, codec):
+def test_only_blocks_that_are_not_finite_are_dropped(codec):
     for bad in (np.nan, np.inf, -np.inf, 3.4e38):
         error = np.ones(600, np.float32)
         error[[3, 599]] = bad
@@ -237,7 +223,7 @@ def test_only_blocks_that_are_not_finite_are_dropped(kernel, codec):
 
 
 @each_codec
-def test_random_bytes_are_sound_only_if_they_are_finite(kernel, codec):
+def test_random_bytes_are_sound_only_if_they_are_finite(codec):
     shape = (600, packed_bytes(codec, 300))
     messages = np.random.default_rng(4).integers(256, size=shape, dtype=np.uint8)
     sound = [packed for packed in messages if is_sound(codec, packed, 300)]
@@ -245,7 +231,7 @@ def test_random_bytes_are_sound_only_if_they_are_finite(kernel, codec):
     assert all(np.isfinite(unpacked(codec, packed, 300)).all() for packed in sound)
 
 
-def test_wrong_lengths_unknown_codecs_and_subnormal_scales_are_not_sound(kernel):
+def test_wrong_lengths_unknown_codecs_and_subnormal_scales_are_not_sound():
     packed = np.zeros(68, np.uint8)
     assert is_sound("int2", packed, 256)
     assert not is_sound("int2", packed, 257)
@@ -256,7 +242,7 @@ def test_wrong_lengths_unknown_codecs_and_subnormal_scales_are_not_sound(kernel)
     assert not is_sound("int2", packed, 256)
 
 
-def test_unsuitable_arrays_are_refused(kernel):
+def test_unsuitable_arrays_are_refused():
     good = gaussian(300)
     packed = pack("int4", good)
     for bad in (gaussian(299), gaussian(600)[::2], gaussian(2, 150), good.view(np.int32)):
@@ -265,52 +251,106 @@ def test_unsuitable_arrays_are_refused(kernel):
         with pytest.raises(ValueError, match=r"contiguous|length"):
             add_unpacked("int4", packed, good, bad)
         with pytest.raises(ValueError, match=r"contiguous|length"):
-            rebased(good, good, bad, good)
+            rebase(good, good, bad)
     with pytest.raises(ValueError, match="wrong length"):
         add_unpacked("int8", packed, good, good)
+    with pytest.raises(ValueError, match="length"):
+        pack("int4", good, good, None)
+    unaligned = np.zeros(1201, np.uint8)[1:]
+    with pytest.raises(ValueError, match="aligned"):
+        add_unpacked("none", unaligned, good, good)
+    with pytest.raises(ValueError, match="contiguous"):
+        pack("int4", unaligned.view(np.float32))
+    with pytest.raises(ValueError, match="contiguous"):
+        add_unpacked("none", np.zeros(2400, np.uint8)[::2], good, good)
     good.flags.writeable = False
     with pytest.raises(ValueError, match="read-only"):
         pack("int4", good)
 
 
-# The C kernel.
+# The bits.
 
 
-def all_results(kernel, bits: int, count: int) -> np.ndarray:
-    """Return the bytes of three rounds, on values from subnormal to infinite."""
-    values = varied(count, seed=count, powers=(-150, 130))
-    error, base, out = np.zeros((3, count), np.float32)
-    packed = np.full(numpy_kernel.packed_bytes(bits, count), 255, np.uint8)
-    results = []
-    for share in (1.0, 0.3, 0.0):
-        kernel.pack(bits, packed, error, values, base, share)
-        assert kernel.is_sound(bits, packed, count)
-        kernel.add_unpacked(bits, packed, out, out)
-        results += [array.view(np.uint8).copy() for array in (packed, error, out)]
-    return np.concatenate(results)
+def sent_by_numpy(codec: str, block: np.ndarray) -> np.ndarray:
+    """What the format's description says of one block, in float32."""
+    peak = np.abs(block).max()
+    if codec == "none":
+        return block
+    if codec == "bf16":
+        return ((block.view(np.uint32) + 0x8000) >> 16 << 16).view(np.float32)
+    if peak < 2.0**-80:
+        return np.zeros_like(block)
+    if codec != "int2":
+        largest = np.float32(127 if codec == "int8" else 7)
+        return np.rint(block * (largest / peak)) * (peak / largest)
+    fixed = np.trunc(block * (2**15 / peak))
+    sizes = np.abs(fixed)
+    is_sparse = np.sum(fixed == 0) >= 16
+    is_large = sizes > 2**15 // 5 + (0 if is_sparse else sizes.sum() / (2 * len(block)))
+    small = 0 if is_sparse or is_large.all() else sizes[~is_large].mean()
+    means = np.where(is_large, sizes[is_large].mean(), small) * (peak / 2**15)
+    levels = (means.view(np.uint32) >> 16 << 16).view(np.float32)
+    return np.where(fixed < 0, -levels, levels)
 
 
-def assert_bits_of_numpy(kernel) -> None:
-    for bits in (32, 16, 8, 4, 2):
-        for count in COUNTS:
-            expected = all_results(numpy_kernel, bits, count)
-            assert np.array_equal(all_results(kernel, bits, count), expected), (bits, count)
+@each_codec
+def test_each_block_is_rounded_as_numpy_would(codec):
+    for count in COUNTS:
+        values = varied(count, seed=count, powers=(-150, 100))
+        sent = rounded(codec, values)
+        for start in range(0, count, 256):
+            expected = sent_by_numpy(codec, values[start : start + 256])
+            assert np.array_equal(sent[start : start + 256], expected), (count, start)
 
 
-def load_kernel(path: Path):
-    return importlib.util.module_from_spec(importlib.util.spec_from_file_location("c_kernel", path))
+def extreme(count: int, seed: int) -> np.ndarray:
+    """Blocks from subnormal to infinite, with zeros and NaN. All processors draw the same bits."""
+    words = np.random.PCG64(seed).random_raw(count).astype(np.uint32)
+    blocks = np.arange(count, dtype=np.uint32) // 256
+    exponents = np.minimum(blocks % 254 + (words >> 23) % 4, 255)
+    words = words & 0x807FFFFF | exponents << 23
+    words[words % 64 < blocks % 7 * 2] &= 0x80000000
+    return words.view(np.float32)
 
 
-def test_the_installed_kernel_is_used_and_gives_the_bits_of_numpy():
-    assert_bits_of_numpy(pytest.importorskip("healmpi.algorithms.codecs.c_kernel"))
-    assert changes.IS_COMPILED
+def digest_of_three_rounds(codec: str) -> str:
+    digest = hashlib.sha256()
+    for count in COUNTS:
+        values, base = extreme(count, seed=1), extreme(count, seed=2)
+        halves = (values.view(np.uint32) >> 16).astype(np.uint16)
+        error, total = np.zeros((2, count), np.float32)
+        for given, share in (values, 1.0), (halves, 0.3), (None, 1.0):
+            packed = pack(codec, error, given, base, share)
+            add_unpacked(codec, packed, total, total)
+            digest.update(b"".join((packed, error, total)))
+        rebase(halves, base, total)
+        digest.update(changes.widened(halves))
+    return digest.hexdigest()[:16]
+
+
+RELEASED = {
+    "none": "e55349f4228e3898",
+    "bf16": "0e2e2ff095d9a388",
+    "int8": "e98c4fca5e8f4564",
+    "int4": "30db36b16b3323fc",
+    "int2": "0066a2d13a657021",
+}
+"""From the C kernel of healmpi 0.6.0. Checkpoints hold packed changes and errors."""
+
+
+@each_codec
+def test_extreme_values_keep_their_released_bits(codec):
+    assert digest_of_three_rounds(codec) == RELEASED[codec]
+
+
+# Installing and loading.
 
 
 @pytest.fixture
 def source(tmp_path) -> Path:
     """Return a folder with as much of healmpi's source as a build needs."""
     folder = tmp_path / "source"
-    names = ["LICENSE", "README.md", "pyproject.toml", "setup.py", C_SOURCE]
+    names = ["LICENSE", "README.md", "pyproject.toml", "setup.py"]
     names += ["healmpi/version.py", "healmpi/results/commit.py", "healmpi/data/commit.txt"]
     names += ["healmpi/peer/launch/hook/healmpi-launch.pth"]
     for name in [*names, "analysis/healmpi_analysis/__init__.py"]:
@@ -327,32 +367,18 @@ def build(kind: str, source: Path, **environment: str) -> Path:
     return archive
 
 
-@needs_compiler
-@pytest.mark.parametrize("features", [(), ("avx2", "fma")], ids=["any processor", "avx2"])
-def test_a_source_distribution_compiles_to_the_same_bits(source, tmp_path, features):
-    if not set(features) <= set(Path("/proc/cpuinfo").read_text().split()):
-        pytest.skip(f"the processor lacks one of {features}")
-    subprocess.run(["tar", "xf", build("sdist", source)], cwd=tmp_path, check=True)
-    (folder,) = tmp_path.glob("healmpi-*")
-    flags = ["-DFOR_EACH_PROCESSOR=", *(f"-m{feature}" for feature in features)]
-    wheel = build("wheel", folder, CFLAGS=" ".join(flags))
-    assert "-cp311-abi3-" in wheel.name
-    with zipfile.ZipFile(wheel) as archive:
-        library = archive.extract("healmpi/algorithms/codecs/c_kernel.abi3.so", tmp_path)
-    assert_bits_of_numpy(load_kernel(library))
-
-
 @pytest.mark.parametrize("kind", ["wheel", "editable"])
 def test_a_build_needs_no_compiler(source, kind):
-    assert build(kind, source, CC=str(source / "absent")).suffix == ".whl"
-    assert not list(source.rglob("*.so"))
+    assert build(kind, source, CC=str(source / "absent")).name.endswith("-py3-none-any.whl")
 
 
-def test_numpy_takes_over_without_the_kernel():
+def test_only_packing_loads_the_kernel_and_nothing_imports_numba():
     program = """
 import sys, numpy
-sys.modules["healmpi.algorithms.codecs.c_kernel"] = None
+import healmpi.config.catalogue, healmpi.peer.serve
 from healmpi.algorithms.codecs import changes
-print(changes.IS_COMPILED, len(changes.pack("int2", numpy.ones(256, "float32"))))
+print("llvmlite" in sys.modules, len(changes.pack("int2", numpy.ones(256, "float32"))))
+print("llvmlite" in sys.modules, "numba" in sys.modules)
 """
-    assert subprocess.check_output([sys.executable, "-c", program], timeout=60) == b"False 68\n"
+    output = subprocess.check_output([sys.executable, "-c", program], timeout=280)
+    assert output == b"False 68\nTrue False\n"

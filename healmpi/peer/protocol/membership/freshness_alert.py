@@ -3,7 +3,6 @@
 import logging
 from typing import NamedTuple
 
-from healmpi.algorithms.codecs import changes
 from healmpi.learning.privacy.options import NONE
 from healmpi.peer.options import Plan
 from healmpi.peer.shared_state import Freshness, SharedState
@@ -26,7 +25,6 @@ LASTING_ROUNDS = 3
 WIDE_CODECS = ("none", "bf16", "int8", "int4")
 
 LONGER_STEPS = "make steps longer, with larger batches or gradient accumulation"
-INSTALL_KERNEL = "install healmpi again with a C compiler and Python's headers"
 FEWER_VALUES = "train fewer values, as with LoRA"
 
 
@@ -73,8 +71,6 @@ class FreshnessAlert:
         elif freshness.limit == "processor":
             cause = "The processor limits them"
             cures += [FEWER_VALUES, "leave a core free, with fewer threads or loader workers"]
-            if not changes.IS_COMPILED:
-                cures.insert(0, f"{INSTALL_KERNEL}, since this peer lacks the C kernel")
         elif freshness.limit == "peers":
             cause = "Rounds wait for slower peers"
             cures.append("give those smaller batches")

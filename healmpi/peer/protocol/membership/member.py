@@ -9,7 +9,6 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.codecs import changes
 from healmpi.learning.privacy.options import NONE
 from healmpi.messages import LOST, Message
 from healmpi.peer.failure_times import HEARTBEAT_TICKS
@@ -569,7 +568,6 @@ class Member:
             progress_table.HAS_NO_DATA: self._is_dedicated,
             progress_table.HAS_FINISHED: self._has_finished,
             progress_table.HAS_LEFT: self.state is MemberState.LEAVING,
-            progress_table.LACKS_KERNEL: not changes.IS_COMPILED,
             progress_table.GATHERS: self.replica.model.min_peers > 1,
             progress_table.IS_FOUNDER: self.replica.is_founder,
             progress_table.HAS_FOLDER: self.environment.writer is not None,

@@ -8,6 +8,7 @@ import pytest
 from support.peer.protocol.marked_teams import MarkedTeam, random_life
 from support.peer.protocol.peer_network import Network, backlog_s, ticks
 
+from healmpi.algorithms.codecs.changes import load_kernel
 from healmpi.peer.protocol import messages, serializer
 from healmpi.peer.protocol.averaging import streamed
 from healmpi.peer.protocol.layout import Layout
@@ -99,6 +100,7 @@ def test_no_queue_grows_before_a_slow_link_whether_its_peer_trains_or_watches(st
 def test_a_peer_on_a_slow_link_needs_less_than_four_models(codec, monkeypatch):
     monkeypatch.setattr(streamed, "SPARE_BYTES", 0)  # it does not grow with the model
     size = 1_000_000
+    load_kernel()
     tracemalloc.start()  # it counts the arrays of numpy, and not the loops' own tensors
     try:
         team = Drifting({"run": {"algorithm": "allreduce"}, "rule": {"codec": codec}}, size=size)

@@ -27,7 +27,6 @@ class PyHealmpi(PythonPackage, CudaPackage):
     variant("mpi", default=True, description="Run on several MPI ranks")
     variant("analysis", default=False, description="Make reports with healmpi-report")
 
-    depends_on("c", type="build")
     depends_on("python@3.14:", type=("build", "run"))
     depends_on("py-setuptools@77.0.3:", type="build")
     depends_on("py-numpy@2.3.2:", type=("build", "run"))
@@ -40,6 +39,8 @@ class PyHealmpi(PythonPackage, CudaPackage):
     depends_on("py-threadpoolctl@3.5:", type=("build", "run"))
     depends_on("py-pyarrow@25:", type=("build", "run"))
     depends_on("py-charset-normalizer@3.5:", type=("build", "run"))
+    depends_on("py-numba@0.63.1:", type=("build", "run"))
+    depends_on("py-llvmlite@0.46:", type=("build", "run"))
     depends_on("py-networkx@3.5:", type=("build", "run"))
 
     # On Linux py-torch defaults to +cuda, which cannot be built without a cuda_arch.
