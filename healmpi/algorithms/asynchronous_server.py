@@ -77,11 +77,9 @@ class AsynchronousServer(Rule):
         self.start = self.model
         if self.sends_updates:
             self.record_discarded(tick)
-        return (
-            [Train(self.model)]
-            if self.takes_part(cycle)
-            else self._turn_to_server(tick, MODEL_REQUEST, None)
-        )
+        if self.takes_part(cycle):
+            return [Train(self.model)]
+        return self._turn_to_server(tick, MODEL_REQUEST, None)
 
     def trained(self, event: Trained) -> list[Action]:
         """Client: send the result to the server, and wait for its model."""

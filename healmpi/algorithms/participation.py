@@ -81,11 +81,8 @@ class Draw(Configured):
         places = self._places_in(cycle)
         mine = places[node % self._nodes]
         passed = self._eligible(hubs, places)
-        return (
-            0
-            <= mine
-            < self._count(len(self._able) - len(passed)) + sum(place < mine for place in passed)
-        )
+        hubs_before = sum(place < mine for place in passed)
+        return 0 <= mine < self._count(len(self._able) - len(passed)) + hubs_before
 
     def share(self, cycle: int, hubs: Collection[int] = ()) -> float:
         """Return |S| / N, the share of clients that take part after C K is rounded down."""

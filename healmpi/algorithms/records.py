@@ -63,27 +63,14 @@ class PeerRecord(NamedTuple):
 
     def objections(self, node: int, records: Records, average: Average) -> list[str]:
         """Return a sentence for each error."""
-        missing = _missing(self.sources, records, "sent")
-        if missing:
+        if missing := _missing(self.sources, records, "sent"):
             return [f"averaged models from nodes {missing}, but those nodes sent no model"]
         if self.result is None:
             return []
-        alone = self.sources == (node,)
-        expected = (
-            self.sent
-            if alone
-            else average.recomputed(_sent(self.sources, records), self.weights, self.sent)
-        )
-        return (
-            []
-            if same(expected, self.result)
-            else [
-                (
-                    f"average of the models of {list(self.sources)} differs from its serial "
-                    "recomputation"
-                )
-            ]
-        )
+        expected = self.sent
+        if self.sources != (node,):
+            expected = average.recomputed(_sent(self.sources, records), self.weights, self.sent)
+        return _compared(expected, self.result, "the models of", self.sources)
 
     def as_sent(self, node: int, actions: Sequence[Action]) -> PeerRecord:
         """Return the record with the model that really left the node."""
@@ -147,37 +134,21 @@ class CentralRecord(NamedTuple):
 
     def _of_hub(self, records: Records, average: Average) -> list[str]:
         """Compare a hub's average with the models that its clients sent."""
-        missing = _missing(self.contributors, records, "sent")
-        if missing:
+        if missing := _missing(self.contributors, records, "sent"):
             return [f"averaged models from nodes {missing}, but those nodes sent no model"]
-        sent = _sent(self.contributors, records)
-        expected = (
-            average.serial(sent, [records[one].counts for one in self.contributors])
-            if sent
-            else None
-        )
+        expected = None
+        if sent := _sent(self.contributors, records):
+            expected = average.serial(sent, [records[one].counts for one in self.contributors])
         if self.outer and expected is not None:
             expected = copy.copy(self.outer).step(expected)
-        return (
-            []
-            if same(expected, self.average)
-            else [
-                (
-                    f"average of the models of {list(self.contributors)} differs from its serial "
-                    "recomputation"
-                )
-            ]
-        )
+        return _compared(expected, self.average, "the models of", self.contributors)
 
     def _of_group(self, records: Records, average: Average) -> list[str]:
         """Compare a group's average with those of its members."""
         if not self.members:
-            alone = self.result is None or same(self.result, self.average)
-            return (
-                []
-                if alone
-                else ["sent a model that is not its average, although it was in no group"]
-            )
+            if self.result is None or same(self.result, self.average):
+                return []
+            return ["sent a model that is not its average, although it was in no group"]
         averages = [records[member].average for member in self.members]
         for member, one, weight in zip(self.members, averages, self.weights, strict=True):
             if (one is None) != (weight == 0):
@@ -193,11 +164,7 @@ class CentralRecord(NamedTuple):
         size = next((len(one) for one in averages if one is not None), 0)
         vectors = [np.zeros(size, np.float32) if one is None else one for one in averages]
         expected = average.among_hubs.serial(vectors, self.weights)
-        return (
-            []
-            if same(expected, self.result)
-            else [f"average of group {list(self.members)} differs from its serial recomputation"]
-        )
+        return _compared(expected, self.result, "group", self.members)
 
     def _of_client(self, records: Records, average: Average) -> list[str]:
         """Compare a client's model with what its hubs sent, or what it sent if none answered."""
@@ -208,21 +175,12 @@ class CentralRecord(NamedTuple):
                 f"uses models from hubs {list(self.answered)}, but not all of them sent a model"
             ]
         results = [records[hub].result for hub in self.answered]
-        # A single answer is not averaged.
-        expected = (
-            (
-                average.at_clients.serial(results, [1] * len(results))
-                if len(results) > 1
-                else results[0]
-            )
-            if results
-            else self.sent
-        )
-        return (
-            []
-            if same(expected, self.kept)
-            else [f"has a model that is not the average of hubs {list(self.answered)}"]
-        )
+        expected = results[0] if results else self.sent
+        if len(results) > 1:  # a single answer is not averaged
+            expected = average.at_clients.serial(results, [1] * len(results))
+        if same(expected, self.kept):
+            return []
+        return [f"has a model that is not the average of hubs {list(self.answered)}"]
 
 
 class GroupRecord(NamedTuple):
@@ -249,16 +207,20 @@ class GroupRecord(NamedTuple):
         if first != node and same(records[first].result, self.result):
             return []
         expected = average.among_hubs.serial(_sent(self.members, records), self.weights)
-        return (
-            []
-            if same(expected, self.result)
-            else [f"average of group {list(self.members)} differs from its serial recomputation"]
-        )
+        return _compared(expected, self.result, "group", self.members)
 
     def as_sent(self, node: int, actions: Sequence[Action]) -> GroupRecord:
         """Return the record with the model that really left the node."""
         entries = [one for one in actions if type(one) is EnterGroup]
         return self._replace(sent=entries[-1].vector) if entries else self
+
+
+def _compared(
+    expected: np.ndarray | None, result: np.ndarray | None, title: str, nodes: Sequence[int]
+) -> list[str]:
+    if same(expected, result):
+        return []
+    return [f"average of {title} {list(nodes)} differs from its serial recomputation"]
 
 
 def _missing(nodes: Sequence[int], records: Records, what: str) -> list[int]:

@@ -104,27 +104,21 @@ class VectorizedOverlay(Protocol):
         Returns the messages that nodes would have exchanged, as (request kind, answer kind,
         counts).
         """
-        ...
 
     def introduce(self, newcomers: np.ndarray, cycle: int) -> None:
         """Replace nodes by new ones with views of live nodes. newcomers: ids, ascending."""
-        ...
 
     def hubs(self) -> np.ndarray:
         """Return for each node whether it is alive and considers itself a hub: bool [nodes]."""
-        ...
 
     def degrees(self) -> np.ndarray:
         """Return the number of live nodes whose views contain each node: int64 [nodes]."""
-        ...
 
     def state(self) -> dict[str, Any]:
         """Return plain data and arrays for `restore`."""
-        ...
 
     def restore(self, state: dict[str, Any]) -> None:
         """Restore a state."""
-        ...
 
 
 class Topology(Configured):
