@@ -61,7 +61,7 @@ MOST_THREADS = 4
 
 SOURCES = [Path(__file__).with_name(name) for name in ("kernel.py", "block_format.py")]
 
-_job = struct.Struct("".join(JOB[field].char for field in range(len(JOB)))).pack
+_job = struct.Struct("".join(JOB[name].char for name in JOB.names or ())).pack
 _allowed_threads = 1
 
 
