@@ -541,7 +541,8 @@ def _toml_key(name: str) -> str:
 def table_of(section: Section) -> dict[str, Any]:
     """The section as a dictionary that JSON and TOML can represent."""
     values = {name: getattr(section, name) for name in fields_of(type(section))}
-    return json.loads(json.dumps(values, default=dataclasses.asdict))
+    others = {name: value for name, value in values.items() if type(value) not in _PLAIN}
+    return values | json.loads(json.dumps(others, default=dataclasses.asdict)) if others else values
 
 
 def as_text(data: bytes) -> str:

@@ -19,7 +19,6 @@ import mmap
 import struct
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Executor, Future
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -149,36 +148,18 @@ def _is_whole_heap(data: mmap.mmap, place: int) -> bool:
 # Digests of a file.
 
 
-@dataclass(slots=True)
-class Written:
-    """The digest and attributes of a table just written, so that `seal` need not read them back.
-
-    - sha256: see `digest`; empty: it is not known
-    - attributes: all attributes, as `value_text` returns them; None: they are not known
-    """
-
-    sha256: str = ""
-    attributes: dict[str, str] | None = None
-
-
-def seal(file: h5py.File, known: Mapping[str, Written] | None = None) -> None:
+def seal(file: h5py.File) -> None:
     """Write the SHA-256 of everything in the file, which must not change afterwards.
-
-    - known: tables that need not be read, by path
 
     Raises OSError.
     """
-    found, total, unknown = dict(objects(file)), hashlib.sha256(), Written()
-    names, known = _names(found), {path: (known or {}).get(path, unknown) for path in found}
-    digests = {
-        path: known[path].sha256 or digest(one)
-        for path, one in found.items()
-        if isinstance(one, h5py.Dataset)
-    }
-    for path, text in digests.items():
-        set_attributes(found[path], {DIGEST: np.bytes_(text)})
+    found, total = dict(objects(file)), hashlib.sha256()
+    names = _names(found)
     for path, one in found.items():
-        total.update(_described(names, path, one, digests.get(path, ""), known[path].attributes))
+        sha256 = digest(one) if isinstance(one, h5py.Dataset) else ""
+        if sha256:
+            set_attributes(one, {DIGEST: np.bytes_(sha256)})
+        total.update(_described(names, path, one, sha256))
     set_attributes(file, {ROOT_DIGEST: np.bytes_(total.hexdigest())})
 
 
@@ -332,6 +313,8 @@ class FixedTable(h5py.Dataset):
         return attributes_of(self)
 
     def __getitem__(self, rows: Any, new_dtype: Any = None) -> Any:
+        if new_dtype is None and self.shape == () and isinstance(rows, tuple) and not rows:
+            return self.whole()[()]
         if isinstance(rows, slice) and self.ndim and new_dtype is None:
             count = self.shape[0]
             if rows.indices(count) == (0, count, 1):
@@ -502,7 +485,7 @@ def _is_of_dimensions(name: str, kind: np.dtype) -> bool:
 
 def begin(data: h5py.Dataset | np.ndarray) -> Any:
     """Start a dataset's SHA-256 with its type and shape. The caller adds the data in C order."""
-    return hashlib.sha256(f"{_type(data)} {shape_text(data.shape)}\n".encode())
+    return hashlib.sha256(f"{form_of(data)}\n".encode())
 
 
 def digest(data: h5py.Dataset | np.ndarray) -> str:
@@ -605,29 +588,24 @@ def _names(found: Mapping[str, Any]) -> Names:
     return {h5o.get_info(one.id).addr: path for path, one in found.items()}
 
 
-def _described(
-    names: Names,
-    path: str,
-    one: FixedGroup | FixedTable,
-    sha256: str,
-    known: Mapping[str, str] | None = None,
-) -> bytes:
-    """The lines that describe an object in the digest of the root.
-
-    - sha256: digest of a dataset; empty for a group
-    - known: its attributes, see `Written`; None: they are read
-
-    Raises ValueError if a text is not UTF-8.
-    """
-    lines = [f"group {path}"]
-    if sha256:
-        lines = [f"dataset {path} {_type(one)} {shape_text(one.shape)} {sha256}"]
-    texts = known or {
+def _described(names: Names, path: str, one: FixedGroup | FixedTable, sha256: str) -> bytes:
+    """The `description` of a stored object. sha256: the digest of a dataset; empty for a group."""
+    texts = {
         name: value_text(one, value, names)
         for name, value in one.attributes.items()
         if name not in (DIGEST, ROOT_DIGEST)
     }
-    lines += [f"attribute {name} {text}" for name, text in sorted(texts.items())]
+    return description(path, texts, f"{form_of(one)} {sha256}" if sha256 else "")
+
+
+def description(path: str, attributes: Mapping[str, str], table: str = "") -> bytes:
+    """The lines that describe an object in the digest of the root.
+
+    - attributes: the `value_text` of each
+    - table: the `form_of` a dataset, and its digest; empty for a group
+    """
+    lines = [f"dataset {path} {table}" if table else f"group {path}"]
+    lines += [f"attribute {name} {text}" for name, text in sorted(attributes.items())]
     return "\n".join([*lines, ""]).encode()
 
 
@@ -654,14 +632,19 @@ def attribute_of(one: h5py.Group | h5py.Dataset, name: bytes) -> Any:
 
 def set_attributes(one: h5py.Group | h5py.Dataset, values: Mapping[str, Any]) -> None:
     """Like `one.attrs.update(values)`, but three times as fast."""
+    for name in values:
+        if h5a.exists(one.id, name.encode()):
+            h5a.delete(one.id, name.encode())
+    add_attributes(one, values)
+
+
+def add_attributes(one: h5py.Group | h5py.Dataset, values: Mapping[str, Any]) -> None:
+    """Like `set_attributes`, for attributes that do not exist yet."""
     owner = one.id
     for name, value in values.items():
-        if h5a.exists(owner, name.encode()):
-            h5a.delete(owner, name.encode())
         array = np.asarray(value, object if isinstance(value, str) else None)
         disk, memory = types_of(array.dtype)
-        attribute = h5a.create(owner, name.encode(), disk, space_of(array.shape))
-        attribute.write(array, memory)
+        h5a.create(owner, name.encode(), disk, space_of(array.shape)).write(array, memory)
 
 
 @functools.lru_cache(maxsize=256)
@@ -677,9 +660,10 @@ def types_of(dtype: np.dtype) -> tuple[h5t.TypeID, h5t.TypeID]:
     return h5t.py_create(dtype, logical=True), h5t.py_create(dtype)
 
 
-def _type(data: h5py.Dataset | np.ndarray) -> str:
+def form_of(data: h5py.Dataset | np.ndarray) -> str:
+    """The type and the shape of a dataset, as its digests have them."""
     dtype = data.dtype
-    return "text" if dtype.hasobject else dtype.str
+    return f"{'text' if dtype.hasobject else dtype.str} {shape_text(data.shape)}"
 
 
 def shape_text(shape: Sequence[int]) -> str:

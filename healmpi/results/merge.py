@@ -28,6 +28,7 @@ def merge(
     remove_parts: bool,
     force: bool = False,
     note: Callable[[str], None] = lambda text: None,
+    known: Part | None = None,
 ) -> Path:
     """Create OUT from its parts. Returns OUT.
 
@@ -35,6 +36,7 @@ def merge(
       finished and no part is damaged
     - force: replace an existing OUT
     - note: is called with a sentence for each damaged part
+    - known: a part that need not be read, see PartWriter.as_written
 
     Raises ResultsError if there are no parts, if OUT exists, if the parts do not belong together,
     or if OUT cannot be written. The parts are then kept.
@@ -54,7 +56,7 @@ def merge(
         raise ResultsError(
             f"{out} exists already; the parts are kept, and --force replaces the file"
         )
-    run = collect(folder.path)
+    run = collect(folder.path, known)
     wrong = [*run.damage.values(), *run.nobodys]
     for path, what in wrong:
         note(f"{path} {what}")

@@ -30,10 +30,10 @@ class PartFile:
     everywhere and take no memory: later ones, those with empty rows, and a partition or models
     that the run does not have.
 
-    - opened: objects that need not be opened again, by path
+    - opened: all its objects by path, if they are open or in memory; `file` is then only their root
     """
 
-    def __init__(self, file: h5py.File, opened: Mapping[str, Any] | None = None):
+    def __init__(self, file: h5py.Group, opened: Mapping[str, Any] | None = None):
         self._file, self._opened = file, opened or {}
 
     def __enter__(self) -> PartFile:
@@ -43,7 +43,8 @@ class PartFile:
         self.close()
 
     def close(self) -> None:
-        self._file.close()
+        if not self._opened:
+            self._file.close()
 
     def __getitem__(self, path: str) -> Any:
         found = self.get(path)
@@ -112,7 +113,7 @@ class PartFile:
 
     def _stored(self, path: str) -> Any:
         try:
-            return self._opened[path] if path in self._opened else member_of(self._file, path)
+            return self._opened[path] if self._opened else member_of(self._file, path)
         except KeyError:
             return None
 
@@ -123,16 +124,16 @@ class PartFile:
     def _made(self, path: str) -> Any:
         """A table that is not stored under its name."""
         # Up to schema 1.1, three tables had another place or form.
-        if path == "models/sha256" and "sha256" in self._file:
+        if path == "models/sha256" and self._stored("sha256") is not None:
             return self["sha256"]
         if path == "models/parameters" and isinstance(self._stored("models"), h5py.Dataset):
             return self["models"]
-        if path == "partition/node_offsets" and "partition/node_sizes" in self._file:
+        if path == "partition/node_offsets" and self._stored("partition/node_sizes") is not None:
             return np.cumsum([0, *self["partition/node_sizes"][:]])
         column, group = PART_COLUMNS[path], path.partition("/")[0]
         shape = [self.lengths.get(dim, 0) for dim in column.dims]
         is_later = SINCE.get(path, 0) > minor_of(self.attrs["schema_version"])
-        is_unused = column.in_parts == ONCE and group not in self._file
+        is_unused = column.in_parts == ONCE and self._stored(group) is None
         if not (is_later or is_unused or 0 in shape[1:]):
             return None
         if column.in_parts in COMMITTED:

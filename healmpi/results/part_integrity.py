@@ -52,7 +52,8 @@ import h5py
 import numpy as np
 
 from . import Damage
-from .integrity import FAULTS, attribute_of, digest, first_line, row_bytes, shape_text, value_text
+from .integrity import FAULTS, FixedGroup, digest, first_line, row_bytes, shape_text, value_text
+from .part_file import PartFile
 from .schema import COMMITTED, GROWING, PART_TABLES
 
 FLUSHES, END_DIGEST = "flushes", "end_sha256"
@@ -70,6 +71,9 @@ Rows = Callable[[str, int, int], Iterable[np.ndarray]]
 Found = Mapping[str, Any]
 """All objects of a part by path, as in PART_TABLES; the file itself is ''."""
 
+type Table = h5py.Dataset | np.ndarray
+"""A growing table, or an array with its type and the shape of its rows."""
+
 Head = tuple[str, int, str]
 """Describes a growing table.
 
@@ -82,7 +86,7 @@ START and STOP.
 
 
 def first_row(
-    file: h5py.File, partition: Mapping[str, str], tables: Mapping[str, h5py.Dataset]
+    file: h5py.Group, partition: Mapping[str, str], tables: Mapping[str, Table]
 ) -> np.ndarray:
     """The first row of `flushes`, for the start: int64 [ROW].
 
@@ -90,9 +94,10 @@ def first_row(
     - tables: the growing tables, see `growing`
     """
     leave_out = {*END_ATTRIBUTES, END_DIGEST, "finished"}
-    lines = _attributes("/", file, sorted(set(file.attrs) - leave_out))
+    root = _fixed(file)
+    lines = _attributes("/", root, sorted(root.attributes.keys() - leave_out))
     for name in ("config", "provenance"):
-        lines += _attributes(name, file[name], sorted(file[name].attrs))
+        lines += _attributes(name, root.member(name))
     lines += _datasets("partition", partition)
     lines += [_table(name, table) for name, table in tables.items()]
     return _row(
@@ -100,7 +105,7 @@ def first_row(
     )
 
 
-def heads(tables: Mapping[str, h5py.Dataset]) -> list[Head]:
+def heads(tables: Mapping[str, Table]) -> list[Head]:
     """The `Head` of each growing table, which is the same in every flush."""
     return [
         (name, COMMITTED.index(GROWING[name].in_parts), _table(name, table))
@@ -142,17 +147,15 @@ def chain_again(file: h5py.File, last: int) -> None:
     file["committed"][...] = rows[-1]
 
 
-def end_digest(file: h5py.File, last: np.ndarray, models: Mapping[str, str]) -> str:
+def end_digest(file: h5py.Group, last: np.ndarray, models: Mapping[str, str]) -> str:
     """SHA-256 of the end, in hexadecimal digits.
 
     - last: the last row of `flushes`
     - models: digests of the datasets, by path
     """
-    lines = [f"flush {last.tobytes().hex()}", *_attributes("/", file, END_ATTRIBUTES)]
-    lines += [
-        *_attributes("facts", file["facts"], sorted(file["facts"].attrs)),
-        *_datasets("models", models),
-    ]
+    root = _fixed(file)
+    lines = [f"flush {last.tobytes().hex()}", *_attributes("/", root, END_ATTRIBUTES)]
+    lines += [*_attributes("facts", root.member("facts")), *_datasets("models", models)]
     return hashlib.sha256("\n".join([*lines, ""]).encode()).hexdigest()
 
 
@@ -161,10 +164,16 @@ def growing(file: h5py.File | Found) -> dict[str, h5py.Dataset]:
     return {name: file[name] for name in GROWING if name in file}
 
 
-def _attributes(where: str, one: h5py.Group, names: Iterable[str]) -> list[str]:
+def _fixed(file: h5py.Group) -> FixedGroup:
+    return file if isinstance(file, FixedGroup) else FixedGroup(file.id)
+
+
+def _attributes(where: str, group: FixedGroup, names: Sequence[str] = ()) -> list[str]:
+    """The lines of the attributes with these names; by default of all."""
+    values = group.attributes
     return [
-        f"attribute {where} {name} {value_text(one, attribute_of(one, name.encode()))}"
-        for name in names
+        f"attribute {where} {name} {value_text(group, values[name])}"
+        for name in names or sorted(values)
     ]
 
 
@@ -173,7 +182,7 @@ def _datasets(group: str, digests: Mapping[str, str]) -> list[str]:
     return [f"dataset {path} {digests[path]}" for path in paths if path in digests]
 
 
-def _table(name: str, table: h5py.Dataset) -> str:
+def _table(name: str, table: Table) -> str:
     return f"table {name} {table.dtype.str} {shape_text(table.shape[1:])}"
 
 
@@ -184,7 +193,7 @@ def _row(counts: np.ndarray, found: Any) -> np.ndarray:
 # Check digests.
 
 
-def last_cycle(found: Found, cycles: int) -> int | None:
+def last_cycle(found: Found | PartFile, cycles: int) -> int | None:
     """The cycle number in row `cycles` - 1 of the part; None if `cycles` is 0."""
     return int(found["cycles/cycle"][cycles - 1]) if cycles else None
 

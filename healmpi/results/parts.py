@@ -279,7 +279,9 @@ def _examined(found: Found, path: Path, verify: bool) -> Part:
     file = PartFile(found[""], found)
     attrs = file.attrs
     provenance = validation.check_attributes(file, attrs, PART_ATTRIBUTES)["provenance"]
-    hosted = _hosted(attrs, provenance)
+    _hosted(
+        attrs, provenance
+    )  # wrong numbers of nodes are reported before the tables that have them
     sealed = minor_of(attrs["schema_version"]) >= SEALED_SINCE
     columns = _BEFORE_END | _COUNTS | (_CHAIN if sealed else {})
     lengths = file.lengths | {"count": ROW if sealed else len(COMMITTED)}
@@ -298,16 +300,29 @@ def _examined(found: Found, path: Path, verify: bool) -> Part:
         finished = damage is None
     if finished:
         validation.check_tables(file, _MODELS, lengths)
+    return _part(path, file, committed, finished, damage)
+
+
+def as_written(path: Path, found: Found, committed: dict[str, int]) -> Part:
+    """A part that this process has just finished, from its contents in memory. Nothing is checked."""
+    file = PartFile(found[""], found)
+    return replace(_part(path, file, committed, True, None), file=file)
+
+
+def _part(
+    path: Path, file: PartFile, committed: dict[str, int], finished: bool, damage: Damage | None
+) -> Part:
+    attrs, provenance = file.attrs, plain_attributes(file["provenance"])
     alike = {name: attrs[name] for name in _SAME}
     alike[hosting.RANK_OF_NODES] = provenance.get(hosting.RANK_OF_NODES)
     alike["test_counts"] = file["partition/test_counts"][:].tolist()
     return Part(
         path=path,
         attrs={name: one for name, one in attrs.items() if finished or name not in END_ATTRIBUTES},
-        hosted=hosted,
+        hosted=_hosted(attrs, provenance),
         facts=plain_attributes(file["facts"]) if finished else {},
         committed=committed,
-        last_cycle=last_cycle(found, committed["cycles"]),
+        last_cycle=last_cycle(file, committed["cycles"]),
         finished=finished,
         damage=damage,
         alike=alike,
@@ -413,13 +428,16 @@ def read_parts(paths: Sequence[Path]) -> tuple[list[Part], dict[Path, ResultsErr
     return parts, errors
 
 
-def collect(folder: Path) -> Run:
-    """Collect the parts in a folder into a run, for merging.
+def collect(folder: Path, known: Part | None = None) -> Run:
+    """Collect the parts in a folder into a run, for merging. known: one that need not be read.
 
     Raises ResultsError if no part can be read, if they do not belong together, or if they are of
     a later version, whose additions would be lost.
     """
-    parts, errors = read_parts(part_files(folder))
+    paths = part_files(folder)
+    parts = [known] if known is not None and known.path in paths else []
+    others, errors = read_parts([path for path in paths if not parts or path != parts[0].path])
+    parts += others
     for part in parts:
         version = part.attrs["schema_version"]
         if minor_of(version) > minor_of(SCHEMA_VERSION):

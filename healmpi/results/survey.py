@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from typing import Any
 
-import h5py
 import numpy as np
 
 from healmpi.files import stored_options
@@ -45,7 +44,7 @@ class Survey:
         self.diverged = 0
         self.first_diverged = ("", 0, 0)
         self.curve = defaultdict[str, list[float]](list)
-        stored = [one for one in cycles.values() if isinstance(one, h5py.Dataset) and one.ndim > 1]
+        stored = [one for one in cycles.values() if one.ndim > 1]
         for start, stop in row_ranges(stored):
             self._add_work(cycles, slice(start, stop))
             self._add_learning(cycles, slice(start, stop))

@@ -51,7 +51,7 @@ class Conclusion(NamedTuple):
     figures: list[FigureOfMerit]
 
 
-def conclude(stored: h5py.File) -> Conclusion:
+def conclude(stored: h5py.Group) -> Conclusion:
     """Evaluate an open merged file, which need not have a group `summary` yet."""
     file = Upgraded(stored)
     survey = Survey(file)

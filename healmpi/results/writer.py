@@ -34,14 +34,13 @@ from healmpi.results.hosting import RANK_OF_NODES
 from healmpi.results.integrity import (
     FAULTS,
     Damage,
-    FixedTable,
     digest,
     first_line,
-    set_attributes,
     space_of,
     storable,
     types_of,
 )
+from healmpi.results.new_group import NewGroup, NewTable
 from healmpi.results.part_integrity import (
     END_ATTRIBUTES,
     END_DIGEST,
@@ -54,7 +53,7 @@ from healmpi.results.part_integrity import (
     heads,
     next_row,
 )
-from healmpi.results.parts import examine
+from healmpi.results.parts import Part, as_written, examine
 from healmpi.results.reader import open_file
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import (
@@ -82,6 +81,9 @@ __all__ = ["CycleRows", "FaultRow", "GroupRow", "PartWriter"]
 CHUNK_BYTES = 32 * 1024
 LONGEST_CHUNK_ROWS, LONGEST_CHUNK_BYTES = 1024, 8 * 1024 * 1024
 FLUSHES_CHUNK_ROWS = CHUNK_BYTES // (8 * ROW)
+
+HELD_BYTES = 4 * 1024 * 1024
+"""A part with at most so much data is kept in memory too, so that the merge need not read it."""
 
 Cycle = tuple[CycleRows, Sequence[GroupRow], Sequence[FaultRow]]
 """The arguments of `append`."""
@@ -119,10 +121,14 @@ def row_ranges(tables: Sequence[h5py.Dataset]) -> Iterator[tuple[int, int]]:
         yield 0, rows  # whatever the chunks are, which take long to look up
         return
     # A small table is a single chunk, which stays in memory.
-    longest = max(table.chunks[0] if table.compression else 1 for table in tables)
+    longest = max(table.chunks[0] if getattr(table, "compression", None) else 1 for table in tables)
     step = max(1, BLOCK_BYTES // max(1, row_bytes) // longest) * longest
     for start in range(0, rows, step):
         yield start, min(rows, start + step)
+
+
+class InMemory(h5py.File):
+    """A file that is made in memory, and then stored at once. HDF5 would write a thousand pieces."""
 
 
 def reserve(file: h5py.File, growth_bytes: int) -> None:
@@ -132,6 +138,8 @@ def reserve(file: h5py.File, growth_bytes: int) -> None:
     the write would fail inside HDF5. The file would then claim a length that it does not have and
     could no longer be opened, and the process might crash when it exits.
     """
+    if isinstance(file, InMemory):
+        return
     size = file.id.get_filesize()
     try:
         os.posix_fallocate(
@@ -172,17 +180,21 @@ def create_table(
     space = h5s.create_simple(shape, (h5s.UNLIMITED, *shape[1:])) if grows else space_of(shape)
     creation = _creation(chunk, missing, filters)
     made = h5d.create(group.id, name.encode(), types_of(dtype)[0], space, creation)
-    return h5py.Dataset(made) if grows else FixedTable(made)
+    return h5py.Dataset(made) if grows else NewTable(made, shape, dtype)
 
 
-def write_rows(table: h5py.Dataset, start: int, block: np.ndarray) -> None:
+def write_rows(table: h5py.Dataset | np.ndarray, start: int, block: np.ndarray) -> None:
     """Like `table[start : start + len(block)] = block`, but faster. Raises OSError.
 
     - block: whole rows in C order
     """
-    space = table.id.get_space()
+    if isinstance(table, np.ndarray):
+        table[start : start + len(block)] = block
+        return
+    stored = table.id
+    space = stored.get_space()
     space.select_hyperslab((start, *(0 for _ in block.shape[1:])), block.shape)
-    table.id.write(space_of(block.shape), space, block, types_of(block.dtype)[1])
+    stored.write(space_of(block.shape), space, block, types_of(block.dtype)[1])
 
 
 CHECKED, COMPRESSED = 1, 2
@@ -228,15 +240,31 @@ class Growing:
     Tables grow by whole chunks, so that most flushes do not change HDF5's own structures. Properties
     of the table are cached, since HDF5 takes longer to return a shape than to write a few rows.
 
-    - table: an open dataset with chunks
+    - table: an open dataset with chunks. dtype, shape, chunks: its properties
+    - no_rows: an empty array of its type, with the shape of its rows
     """
 
-    def __init__(self, table: h5py.Dataset):
-        self.table, self._id, self._dtype = table, table.id, table.dtype
-        (self._length, *row), (self._chunk, *pieces) = table.shape, table.chunks
+    def __init__(
+        self, table: h5py.Dataset, dtype: np.dtype, shape: Sequence[int], chunks: Sequence[int]
+    ):
+        self.table, self._id, self._dtype = table, table.id, dtype
+        (self._length, *row), (self._chunk, *pieces) = shape, chunks
         self._row = tuple(row)
+        self.no_rows = np.zeros((0, *row), dtype)
         whole = (-(-length // piece) * piece for length, piece in zip(row, pieces, strict=True))
         self._chunk_bytes = self._chunk * math.prod(whole) * self._dtype.itemsize
+
+    @classmethod
+    def opened(cls, table: h5py.Dataset) -> Growing:
+        return cls(table, table.dtype, table.shape, table.chunks)
+
+    @classmethod
+    def created(
+        cls, file: h5py.File, path: str, dtype: str, row: tuple[int, ...], chunks: tuple[int, ...]
+    ) -> Growing:
+        shape = (0, *row)
+        table = create_table(file, path, np.dtype(dtype), shape, chunks, grows=True)
+        return cls(table, np.dtype(dtype), shape, chunks)
 
     def growth_bytes(self, start: int, rows: int) -> int:
         """Number of bytes by which the file grows if `rows` rows are written at row `start`."""
@@ -275,6 +303,8 @@ class PartWriter:
 
     _buffered: list[Cycle]
     _last_cycle: int | None
+    # The blocks of each table by its path; None if they are too large, or the part was reopened.
+    _held: dict[str, list[np.ndarray]] | None
 
     def __init__(
         self,
@@ -321,6 +351,7 @@ class PartWriter:
         path.parent.mkdir(exist_ok=True)
         self._count, self._flush_every = len(nodes), flush_every
         self._begin(path, "x")
+        self._held = {}
         indices, label_counts, _ = partition or ((), np.zeros(0), None)
         samples = sum(map(len, indices)) + len(indices) + label_counts.size
         try:
@@ -335,17 +366,11 @@ class PartWriter:
                  "kinds_carrying_models": text_array([kind.name for kind in kinds if kind.carries_model]),
                  "scores": text_array([name for name, _, _ in scores]), "score_units": text_array([unit for _, unit, _ in scores]),
                  "scores_to_maximize": text_array([name for name, _, higher in scores if higher])}  # fmt: skip
-        set_attributes(
-            self._file, {"schema": PART_SCHEMA, "schema_version": SCHEMA_VERSION} | attrs
-        )
-        set_attributes(
-            self._file.create_group("config"),
-            {"json": config_json, "toml": config_toml, "changed": config_changed},
-        )
-        set_attributes(
-            self._file.create_group("provenance"),
-            {name: storable(value) for name, value in provenance.items()},
-        )
+        self._root.set({"schema": PART_SCHEMA, "schema_version": SCHEMA_VERSION} | attrs)
+        texts = {"json": config_json, "toml": config_toml, "changed": config_changed}
+        self._root.add_group("config").set(texts)
+        facts = {name: storable(value) for name, value in provenance.items()}
+        self._root.add_group("provenance").set(facts)
         digests = self._write_partition(partition)
         classes = 0 if partition is None else len(partition[2])
         widths = {"node": len(nodes), "phase": len(PHASES), "kind": len(kinds)}
@@ -466,6 +491,7 @@ class PartWriter:
         self._reserve(CHUNK_BYTES + sum(growth))
         written = {name: self._tables[name].put(places[name], blocks[name]) for name in blocks}
         self._commit(written, new_rows)
+        self._hold(written)
 
     def sync(self) -> None:
         """Wait until all that was flushed is on the disk, or on the file server. Raises OSError."""
@@ -503,13 +529,13 @@ class PartWriter:
         if models is not None:
             written |= self._store("models/parameters", models)
         facts = {name: storable(value) for name, value in rank_facts.items()}
-        set_attributes(self._file.create_group("facts"), facts)
+        root = self._root
+        root.add_group("facts").set(facts)
         ending = {"audit": reason_array(audit), "audited": int(audited)}
-        set_attributes(self._file, ending | {"survivors_finished": int(survivors_finished)})
-        end = np.bytes_(end_digest(self._file, self._last_row, written))
-        set_attributes(self._file, {END_DIGEST: end})
+        root.set(ending | {"survivors_finished": int(survivors_finished)})
+        root.set({END_DIGEST: np.bytes_(end_digest(root, self._last_row, written))})
         self._file.flush()
-        set_attributes(self._file, {"finished": 1})
+        root.set({"finished": 1})
         self._file.flush()
 
     def close(self) -> None:
@@ -525,6 +551,22 @@ class PartWriter:
             else:
                 self._file.close()
 
+    def as_written(self) -> Part | None:
+        """The finished part with its contents in memory; None if it must be read from its file."""
+        if self._held is None or "finished" not in self._root.attributes:
+            return None
+        groups = {name: self._root.member(name) for name in ("config", "provenance", "facts")}
+        tables = {path: np.concatenate(blocks) for path, blocks in self._held.items()}
+        return as_written(self._path, {"": self._root} | groups | tables, self._done)
+
+    def _hold(self, blocks: Mapping[str, np.ndarray]) -> None:
+        self._held_bytes += sum(block.nbytes for block in blocks.values())
+        if self._held is None or self._held_bytes > HELD_BYTES:
+            self._held = None
+            return
+        for path, block in blocks.items():
+            self._held.setdefault(path, []).append(block)
+
     # Create or open the file.
 
     def _begin(self, path: Path, mode: str) -> None:
@@ -532,9 +574,11 @@ class PartWriter:
         self._done = dict.fromkeys(COMMITTED, 0)
         self._last_cycle = None
         self._buffered = []
+        self._held, self._held_bytes = None, 0
         # Disable HDF5's chunk cache of 8 MB per table: flushes write only new rows, and nothing is
         # read again.
         self._file = open_file(path, mode, rdcc_nbytes=0)
+        self._root = NewGroup(self._file.id)
 
     def _is_in_place(self) -> bool:
         """Whether the path still refers to the open file.
@@ -582,8 +626,18 @@ class PartWriter:
 
     def _store(self, name: str, values: np.ndarray | Sequence[bytes]) -> dict[str, str]:
         """Write a dataset. Returns its digest by path."""
-        self._file[name] = array = np.asarray(values, column(name).dtype)
+        array = np.asarray(values, column(name).dtype, order="C")
+        self._require_group(name)
+        table = create_table(self._file, name, array.dtype, array.shape)
+        table.id.write(h5s.ALL, h5s.ALL, array, types_of(array.dtype)[1])
+        self._hold({name: array})
         return {name: digest(array)}
+
+    def _require_group(self, path: str) -> None:
+        """Create the group of a table, unless it is there."""
+        name = path.partition("/")[0]
+        if name not in self._root.names:
+            self._root.add_group(name)
 
     def _create_tables(self, widths: Mapping[str, int], digests: Mapping[str, str]) -> None:
         """Create the growing tables.
@@ -591,7 +645,6 @@ class PartWriter:
         - digests: digests of the partition's datasets, by path
         """
         tables = {}
-        groups = set()
         for name, one in GROWING.items():
             row = tuple(widths[dim] for dim in one.dims[1:])
             if 0 in row:
@@ -605,30 +658,28 @@ class PartWriter:
                 rows,
                 *(-(-length // pieces) if axis == 0 else length for axis, length in enumerate(row)),
             )
-            if (group := name.partition("/")[0]) not in groups:
-                self._file.create_group(group)
-                groups.add(group)
-            tables[name] = create_table(
-                self._file, name, np.dtype(one.dtype), (0, *row), chunk, grows=True
-            )
-        chunk = (FLUSHES_CHUNK_ROWS, ROW)
-        create_table(self._file, FLUSHES, np.dtype("<i8"), (0, ROW), chunk, grows=True)
-        self._file["committed"] = self._last_row = first_row(self._file, digests, tables)
-        self._keep_tables_open(tables)
+            self._require_group(name)
+            tables[name] = Growing.created(self._file, name, one.dtype, row, chunk)
+        flushes = Growing.created(self._file, FLUSHES, "<i8", (ROW,), (FLUSHES_CHUNK_ROWS, ROW))
+        empty = {name: table.no_rows for name, table in tables.items()}
+        self._file["committed"] = self._last_row = first_row(self._root, digests, empty)
+        self._hold(empty)
+        self._keep_tables_open(tables, flushes)
         self._put_flush(0)
 
-    def _keep_tables_open(self, tables: Mapping[str, h5py.Dataset]) -> None:
+    def _keep_tables_open(self, tables: Mapping[str, Growing], flushes: Growing) -> None:
         # Looking up a dataset takes as long as writing it.
-        self._tables = {name: Growing(table) for name, table in tables.items()}
-        self._heads = heads(tables)
-        self._flushes, self._committed = Growing(self._file[FLUSHES]), self._file["committed"]
+        self._tables, self._flushes = tables, flushes
+        self._heads = heads({name: table.no_rows for name, table in tables.items()})
+        self._committed = self._file["committed"]
 
     def _go_back(self) -> None:
         """Return to the flush with the numbers of rows in `_done`. Later flushes become invalid.
 
         Raises KeyError if there is no such flush.
         """
-        self._keep_tables_open(growing(self._file))
+        tables = {name: Growing.opened(table) for name, table in growing(self._file).items()}
+        self._keep_tables_open(tables, Growing.opened(self._file[FLUSHES]))
         rows, counts = self._file[FLUSHES][:], [self._done[name] for name in COMMITTED]
         numbers = np.flatnonzero((rows[:, : len(counts)] == counts).all(axis=1))
         if not numbers.size:
@@ -667,7 +718,7 @@ class PartWriter:
 
     def _write_committed(self) -> None:
         self._file.flush()
-        self._committed[...] = self._last_row
+        write_rows(self._committed, 0, self._last_row)
         self._file.flush()
 
 

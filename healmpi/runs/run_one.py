@@ -42,6 +42,7 @@ from healmpi.ledger import optional_packages
 from healmpi.machine import memory, signals
 from healmpi.machine.cores import CoreWait
 from healmpi.results.folder import PartsFolder
+from healmpi.results.parts import Part
 from healmpi.results.schema import MEMORY_FORMAT
 from healmpi.results.steady_time import trimmed_mean
 from healmpi.results.writer import PartWriter
@@ -203,9 +204,9 @@ def _execute(
         if ranks.rank == ranks.first:
             watch = stack.enter_context(trackers.following(config, folder, run_id, watch))
             watch = noting_long_evaluation(config, watch)
-        _run(prepared, ranks, out, run_id, watch, options, saved, capability, stack, ledger)
+        part = _run(prepared, ranks, out, run_id, watch, options, saved, capability, stack, ledger)
         # From here on all parts are complete.
-        return out.finish(ranks, options, plan)
+        return out.finish(ranks, options, plan, part)
 
 
 def _converted(
@@ -266,8 +267,8 @@ def _run(
     capability: str,
     until_merged: contextlib.ExitStack,
     ledger: LedgerRun | None,
-) -> None:
-    """Run all remaining cycles, and complete the part of this rank."""
+) -> Part | None:
+    """Run all remaining cycles, and complete the part of this rank. Returns it if it is in memory."""
     config, folder = prepared.config, out.folder
     if saved is not None:
         prepared = replace(prepared, clock=prepared.clock.resumed(saved["host"]))
@@ -329,6 +330,7 @@ def _run(
             with ranks.fail_together():
                 if ranks.leads:
                     real.complete_dead(end, faults)
+    return writer.as_written() if ranks.size == 1 else None
 
 
 def _baseline(prepared: Prepared, ranks: Ranks) -> dict[str, float]:

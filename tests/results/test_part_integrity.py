@@ -1156,6 +1156,9 @@ def test_a_part_damaged_before_merging_makes_the_run_invalid(tmp_path, monkeypat
         return real(path, **how)
 
     monkeypatch.setattr(merge, "merge", damaging)
+    small = execute(tmp_path / "small.h5")
+    assert info.conclusion(small)[0] == [], "a small part is merged from memory"
+    monkeypatch.setattr(writer_module, "HELD_BYTES", 0)
     assert execute(out) == out
     data, note = capsys.readouterr().err.splitlines()
     assert data.startswith("healmpi: data: synthetic")

@@ -16,8 +16,13 @@ from healmpi.clocks.simulated.host import SimulatedHost
 from healmpi.config.configuration import Config
 from healmpi.engine import audit
 from healmpi.engine.checkpoints import state_file
-from healmpi.results import info, joining, part_file, writer
-from healmpi.runs import memory_need
+from healmpi.engine.stop_conditions import Limits
+from healmpi.job.ranks import Ranks
+from healmpi.results import info, joining, merge, part_file, writer
+from healmpi.results.reader import open_results
+from healmpi.runs import memory_need, run_one
+from healmpi.runs.options import Options
+from healmpi.runs.preparation import prepare
 
 TINY = ["data.dataset=synthetic", "data.test_samples=20", "model.name=logistic"]
 
@@ -140,3 +145,38 @@ def test_a_long_list_of_members_is_stored_once(tmp_path, monkeypatch):
         assert file["groups/long_lists"][:].tolist() == [[*range(8)]]
         assert file["groups/long_list"][:].tolist() == [0] * 16 + [-1] * 6
         assert file["groups/members"][:].tolist() == [[-1] * 6] * 16 + expected[16:]
+
+
+# Small runs.
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        ["run.algorithm=heal", "faults.plan=[{kind='crash', cycle=2, nodes=[1]}]"],
+        ["run.algorithm=gossip", "clock.kind=simulated", "results.flush_every=1"],
+        ["run.algorithm=fedavg", "results.save_models=true", "data.features=3000"],
+    ],
+)
+def test_a_merge_from_memory_writes_what_the_part_on_disk_gives(more, tmp_path):
+    for seed in (1, 2):  # the second run fills the same blank file
+        out = tmp_path / f"{seed}.h5"
+        options = [
+            *TINY,
+            *more,
+            "run.nodes=8",
+            "run.cycles=3",
+            "data.samples=80",
+            f"run.seed={seed}",
+        ]
+        prepared = prepare(Config.load(None, options).resolve(), Ranks())
+        keeping = Options(limits=Limits(keep=True))
+        run_one.execute(prepared, Ranks(), out, lambda progress: None, keeping)
+        digests = [root_digest(out), root_digest(merge.merge(out, remove_parts=True, force=True))]
+        assert digests[0] == digests[1]
+
+
+def root_digest(path) -> bytes:
+    """It covers all names, attributes and values, and is checked against them on opening."""
+    with open_results(path) as file:
+        return file.attrs["root_sha256"]

@@ -127,15 +127,15 @@ def _value(file: IO[bytes], text_bytes: int, array_bytes: int, mapped: bool) -> 
     tree, left = json.loads(file.read(text_bytes)), array_bytes
     memory = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY) if mapped else None
 
-    def take(kind: np.dtype, shape: tuple[int, ...], order: str) -> np.ndarray:
+    def take(kind: np.dtype, shape: tuple[int, ...], order: Any) -> np.ndarray:
         nonlocal left
         needed = math.prod(shape) * kind.itemsize
         if needed > left:
             raise ValueError(f"an array needs {needed} bytes, but only {left} are left")
         start, left = HEAD.size + text_bytes + array_bytes - left, left - needed
         if memory is not None:
-            return np.ndarray(shape, kind, memory, start, order=order)  # type: ignore[call-overload]
-        array = np.empty(shape, kind, order=order)  # type: ignore[call-overload]  # 'C' or 'F'
+            return np.ndarray(shape, kind, memory, start, order=order)
+        array = np.empty(shape, kind, order=order)
         # Buffered files have `readinto`.
         if needed and file.readinto(_bytes_of(array)) != needed:  # type: ignore[attr-defined]
             raise ValueError("the file became shorter while it was read")

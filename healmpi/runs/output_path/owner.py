@@ -263,8 +263,13 @@ class OutputPath:
             with contextlib.suppress(UsageError):
                 self._has_lock = bool(self._lock.enter_context(self.folder.hold()))
 
-    def finish(self, ranks: Ranks, options: Options, plan: Plan) -> Path | None:
-        """Merge the parts. Returns the results file on the first live rank. Raises RunFailed."""
+    def finish(
+        self, ranks: Ranks, options: Options, plan: Plan, own: Part | None = None
+    ) -> Path | None:
+        """Merge the parts. Returns the results file on the first live rank. Raises RunFailed.
+
+        - own: the part of this rank, if it is still in memory
+        """
         keep, folder, results = options.limits.keep, self.folder, None
         if not plan.only_merges:
             self.disks.send_to_first(ranks, folder.part)
@@ -273,7 +278,7 @@ class OutputPath:
         with ranks.fail_together():
             if ranks.leads:
                 results = merge.merge(
-                    self.path, remove_parts=not keep, force=plan.replaces, note=note
+                    self.path, remove_parts=not keep, force=plan.replaces, note=note, known=own
                 )
         # The results are written, so a file that cannot be deleted does no harm.
         with contextlib.suppress(OSError):
