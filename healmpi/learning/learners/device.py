@@ -18,6 +18,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from healmpi.learning import torch_switches
 from healmpi.learning.learners.options import LearnerSettings
+from healmpi.machine.model_buffers import owns_memory
 
 TF32 = "TORCH_ALLOW_TF32_CUBLAS_OVERRIDE"
 """The environment variable with which torch enables TF32.
@@ -125,7 +126,7 @@ class Resident(Staging):
                 continue
             found[key] = torch.tensor(model, device=self._vector.device)
             self.uploads += 1
-            if model.flags.owndata and not model.flags.writeable and len(self) < self._most:
+            if owns_memory(model) and not model.flags.writeable and len(self) < self._most:
                 self._keep(model, found[key])
         return [found[id(model)] for model in models]
 
