@@ -23,7 +23,8 @@ class TimedQueue:
 
     Messages rarely arrive in the same tick, so they are kept in a heap.
 
-    links: None if there is no network
+    - links: None if there is no network
+    - end: the tick in which the run ends at the latest; messages that are due later pass `_late`
     """
 
     def __init__(self, links: Links | None):
@@ -32,6 +33,7 @@ class TimedQueue:
         self._arriving: list[Item] = []
         self._inside: list[Item] = []
         self._count = 0
+        self.end = NEVER
 
     def put(self, due: int, message: Message) -> None:
         """Add a message.
@@ -39,6 +41,8 @@ class TimedQueue:
         due: tick in which it reaches the receiver's downlink
         """
         self._count = count = self._count + 1
+        if due > self.end:
+            message = self._late(due, message)
         heappush(self._arriving, (due, message.target, message.source, count, message))
 
     def earliest(self) -> int:
@@ -67,7 +71,13 @@ class TimedQueue:
             arriving and arriving[0][0] < limit and (not inside or arriving[0][0] <= inside[0][0])
         ):
             now, target, source, count, message = heappop(arriving)
-            heappush(inside, (receive(now, message), target, source, count, message))
+            due = receive(now, message)
+            if due > self.end:
+                message = self._late(due, message)
+            heappush(inside, (due, target, source, count, message))
+
+    def _late(self, due: int, message: Message) -> Message:
+        return message
 
     def take(self, now: int) -> dict[int, list[Message]]:
         """Remove and return the messages that have arrived by now.

@@ -10,13 +10,10 @@ the run starts again (runs/run_one.py).
 
 from __future__ import annotations
 
-from heapq import heappop, heappush
-
 import numpy as np
 
 from healmpi.messages import Message
 from healmpi.network.links import Links
-from healmpi.node import NEVER
 from healmpi.transport.timed_queue import TimedQueue
 
 KEPT_PERIODS = 4
@@ -27,33 +24,11 @@ DROPPED = b""
 
 
 class DroppingQueue(TimedQueue):
-    """A TimedQueue without late models.
-
-    - end: the tick in which the run ends at the latest; NEVER: all models are kept
-    """
+    """A TimedQueue without late models. While its `end` is NEVER, it keeps all."""
 
     def __init__(self, links: Links | None, period: int):
         super().__init__(links)
         self._longest_kept = KEPT_PERIODS * period
-        self.end = NEVER
-
-    def put(self, due: int, message: Message) -> None:
-        self._count = count = self._count + 1
-        if due > self.end:
-            message = self._late(due, message)
-        heappush(self._arriving, (due, message.target, message.source, count, message))
-
-    def _let_in(self, limit: int) -> None:
-        assert self._links is not None
-        arriving, inside, receive = self._arriving, self._inside, self._links.receive
-        while (
-            arriving and arriving[0][0] < limit and (not inside or arriving[0][0] <= inside[0][0])
-        ):
-            now, target, source, count, message = heappop(arriving)
-            due = receive(now, message)
-            if due > self.end:
-                message = self._late(due, message)
-            heappush(inside, (due, target, source, count, message))
 
     def _late(self, due: int, message: Message) -> Message:
         if type(message.payload) is np.ndarray and due - message.tick > self._longest_kept:
