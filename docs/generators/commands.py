@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import re
 import sys
-import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,9 +20,12 @@ DOCUMENT = Path(__file__).resolve().parents[1] / "commands.md"
 
 INTRODUCTION = """# Commands
 
-`healmpi` runs experiments, and `healmpi-report` analyses their results. This page is generated from their `--help`.
-The options of an experiment, which `--set` changes, have [a page of their own](reference.md).
+`healmpi` runs experiments, and `healmpi-report` analyses their results. This page is generated from their `--help`,
+which also has examples. The options of an experiment, which `--set` changes, have [a page of their own](reference.md).
 """
+
+SHORT_HELP = 40
+"""A help of fewer characters is repeated for each command, since a link would be no shorter."""
 
 
 def parsers() -> Iterator[tuple[argparse.ArgumentParser, str]]:
@@ -46,14 +48,19 @@ def _with_subcommands(
 def page() -> str:
     """Return the whole page."""
     rows = [
-        f"| [`{one.prog}`](#{one.prog.replace(' ', '-')}) | {_cell(summary or _summary(one))} |"
+        f"| {_link(one.prog)} | {_cell(summary or _summary(one))} |"
         for one, summary in parsers()
         if one.prog != "healmpi"
     ]
-    parts = [INTRODUCTION.strip(), "\n".join(["| command | purpose |", "| --- | --- |", *rows])]
+    parts = [INTRODUCTION.strip(), "\n".join(["| command | purpose |", "|---|---|", *rows])]
+    first_with: dict[str, str] = {}
     for one, summary in parsers():
-        parts += _section(one, summary)
+        parts += _section(one, summary, first_with)
     return "\n\n".join(parts) + "\n"
+
+
+def _link(command: str) -> str:
+    return f"[`{command}`](#{command.replace(' ', '-')})"
 
 
 def _summary(parser: argparse.ArgumentParser) -> str:
@@ -61,7 +68,10 @@ def _summary(parser: argparse.ArgumentParser) -> str:
     return first[0].lower() + first[1:]
 
 
-def _section(parser: argparse.ArgumentParser, summary: str) -> list[str]:
+def _section(
+    parser: argparse.ArgumentParser, summary: str, first_with: dict[str, str]
+) -> list[str]:
+    """first_with: the first command with each row so far. Later commands refer to it."""
     actions = [one for one in parser._actions if not isinstance(one, argparse._HelpAction)]
     places = [_values(one) for one in actions if not one.option_strings]
     flags = [one for one in actions if one.option_strings]
@@ -69,14 +79,21 @@ def _section(parser: argparse.ArgumentParser, summary: str) -> list[str]:
     usage = [parser.prog, *(["[options]"] if len(flags) > len(needed) else []), *needed, *places]
     parts = [f"## {parser.prog}", _as_written(" ".join(usage))]
     parts += _paragraphs(parser.description or f"{summary.capitalize()}.")
-    rows = [
-        f"| {_names(one)} | {_cell(one.help.replace('%%', '%'))} |"
-        for one in sorted(actions, key=lambda one: bool(one.option_strings))
-        if one.help
-    ]
+    rows = []
+    shared: dict[str, list[str]] = {}
+    for action in sorted(actions, key=lambda one: bool(one.option_strings)):
+        if not action.help:
+            continue
+        row = f"| {_names(action)} | {_cell(action.help.replace('%%', '%'))} |"
+        first = first_with.setdefault(row, parser.prog)
+        if first == parser.prog or len(action.help) < SHORT_HELP:
+            rows.append(row)
+        else:
+            shared.setdefault(first, []).append(_names(action))
+    rows += [f"| {', '.join(names)} | as in {_link(first)} |" for first, names in shared.items()]
     if rows:
-        parts.append("\n".join(["| argument | meaning |", "| --- | --- |", *rows]))
-    # `healmpi` repeats the examples of `healmpi run`.
+        parts.append("\n".join(["| argument | meaning |", "|---|---|", *rows]))
+    # `healmpi` repeats the exit codes of `healmpi run`.
     return parts + (_paragraphs(parser.epilog or "") if parser.prog != "healmpi" else [])
 
 
@@ -98,13 +115,11 @@ def _names(action: argparse.Action) -> str:
 
 
 def _paragraphs(text: str) -> list[str]:
-    """Return a help text as Markdown. Paragraphs with indented lines keep their layout."""
+    """Return a help text as Markdown, without the examples, whose lines are indented."""
     return [
-        _as_written(textwrap.dedent(one))
-        if re.search(r"^ ", one, re.MULTILINE)
-        else _prose(one[0].upper() + one[1:])
+        _prose(one[0].upper() + one[1:])
         for one in text.strip("\n").split("\n\n")
-        if one
+        if one and not re.search(r"^ ", one, re.MULTILINE)
     ]
 
 

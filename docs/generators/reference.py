@@ -40,9 +40,11 @@ All options, suites, figures of merit and datasets. This page is generated from 
 """
 
 OPTIONS = """An option is set in a TOML file (`[section]`, `option = value`) or by `--set section.option=value`. `healmpi run --dry-run`
-prints all options with the values that a run would use. An option has an effect only if all conditions in the column
-*applies to* are met. If it is set otherwise, the run prints a note, or is refused, as it is if it would lack a fault or a skew. A suite
-notes an option only if it has an effect in none of the experiments that set it. An option at its default counts as not set.
+prints the values that a run would use. An option has the type of its default, but an integer may stand for a float.
+
+An option has an effect only if all conditions in the column *applies to* are met. If it is set otherwise, the run prints a
+note, or is refused, as it is if it would lack a fault or a skew. A suite notes an option only if it has an effect in none of the
+experiments that set it. An option at its default counts as not set.
 
 Some values have an earlier name, which may be written too. Only the attributes `json` and `changed` of a results file have it.
 """
@@ -89,11 +91,11 @@ def page() -> str:
 
 
 def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:
-    lines = [head, ["---"] * len(head), *rows]
-    return [
-        *("| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |" for line in lines),
-        "",
-    ]
+    first, *others = (
+        "| " + " | ".join(cell.replace("|", "\\|") for cell in line) + " |"
+        for line in [head, *rows]
+    )
+    return [first, "|---" * len(head) + "|", *others, ""]
 
 
 def _title(name: str) -> str:
@@ -114,23 +116,15 @@ def _renamed_values() -> list[str]:
 def _section(title: str, kind: type[Section]) -> list[str]:
     items, hints = dataclasses.fields(kind), hints_of(kind)
     only = {item.name: _applies_to(title, item.name) for item in items}
-    head = (
-        "option",
-        "type",
-        "default",
-        "allowed",
-        *(["applies to"] if any(only.values()) else []),
-        "meaning",
-    )
+    has_conditions = any(only.values())
+    head = ["option", "default", "allowed", *(["applies to"] if has_conditions else []), "meaning"]
     rows = []
     for item in items:
-        cells = [
-            f"`{item.name}`",
-            _type(hints[item.name]),
-            f"`{_default(item)}`",
-            _allowed(f"{title}.{item.name}", item.metadata),
-        ]
-        rows.append([*cells, *([only[item.name]] if len(head) > 5 else []), item.metadata["doc"]])
+        allowed = [_type(hints[item.name]), _allowed(item.metadata)]
+        cells = [f"`{item.name}`", f"`{_default(item)}`", ", ".join(filter(None, allowed))]
+        if has_conditions:
+            cells.append(only[item.name])
+        rows.append([*cells, _meaning(title, item)])
     lines = [
         f"### Section `{title}`",
         "",
@@ -167,23 +161,31 @@ def _default(item: dataclasses.Field) -> str:
     return "{}" if item.default is dataclasses.MISSING else toml_value(item.default)
 
 
+def _meaning(title: str, item: dataclasses.Field) -> str:
+    """Return what an option means. A short option of a fault refers to the entry of the plan."""
+    doc = item.metadata["doc"]
+    if title == "faults":
+        for entry in dataclasses.fields(FaultEvent):
+            if entry.metadata["doc"] == doc:
+                return f"As `{entry.name}` in [the plan](#section-faultsplan)."
+    return doc
+
+
 def _type(hint: Any) -> str:
-    if typing.get_origin(hint) is tuple:
-        return f"list of {_type(typing.get_args(hint)[0]).replace(' or ', 's or ')}s"
-    if isinstance(hint, types.UnionType):
-        return " or ".join(map(_type, typing.get_args(hint)))
-    plain = {int: "integer", float: "number", str: "string", bool: "boolean"}
-    return plain.get(hint, "table")
+    """Return the type of an option if its default does not show it, and otherwise ""."""
+    is_list = typing.get_origin(hint) is tuple
+    if is_list:
+        hint = typing.get_args(hint)[0]
+    elif not isinstance(hint, types.UnionType):
+        return ""
+    plural = {int: "integers", float: "numbers", str: "strings", bool: "booleans"}
+    return " or ".join(plural.get(one, "tables") for one in typing.get_args(hint) or [hint])
 
 
-def _allowed(option: str, limits: Mapping[str, Any]) -> str:
+def _allowed(limits: Mapping[str, Any]) -> str:
     if "choices" in limits:
-        choices = limits["choices"]
-        return (
-            "see below"
-            if "meanings" in limits
-            else ", ".join(f"`{one}`" if one else '`""`' for one in choices)
-        )
+        shown = (f"`{one}`" if one else '`""`' for one in limits["choices"])
+        return "below" if "meanings" in limits else ", ".join(shown)
     low, high, above = (limits.get(name) for name in ("low", "high", "above"))
     if low is not None and high is not None:
         return f"{_number(low)} to {_number(high)}"

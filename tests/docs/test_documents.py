@@ -44,9 +44,11 @@ def test_each_healmpi_command_in_the_documents_is_valid(where, command, parser):
         parser.parse_args(words[words.index("healmpi") + 1 :])
 
 
+CONTRIBUTING = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
+(ADDING,) = re.findall(r"^## Add something$(.*?)^## ", CONTRIBUTING, re.MULTILINE | re.DOTALL)
 NAMED = re.findall(
     r"`([a-z_/]+/|[\w/]+\.(?:py|toml|md))(?::([\w.]+))?`",
-    (ROOT / "docs/design.md").read_text(encoding="utf-8"),
+    (ROOT / "docs/design.md").read_text(encoding="utf-8") + ADDING,
 )
 
 

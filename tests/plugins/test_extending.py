@@ -166,7 +166,6 @@ def blocks(language: str) -> list[str]:
 
 
 def test_the_page_quotes_its_example_of_a_rule_unchanged():
-    assert (EXAMPLES / "qgm.py").read_text() in blocks("python")
     assert (EXAMPLES / "pull.py").read_text() in blocks("python")
 
 

@@ -1,4 +1,14 @@
-"""The key file of a member or of the owner (docs/formats.md). Signatures cover all its values."""
+"""The key file of a member or of the owner. Signatures cover all its values.
+
+    healmpi member key 1
+    member NAME ROLE ISSUED EXPIRES PUBLIC_KEY SIGNATURE    EXPIRES is 0 for never
+    team OWNER_PUBLIC_KEY SECRET
+    private PRIVATE_KEY
+    revoked NAME UNTIL SIGNATURE                            voids what was ISSUED up to UNTIL
+
+A signature covers `healmpi`, the line `team`, and the words before it, joined by spaces. The owner's
+file is that of the member `owner`, and has a further line `member` for each invitation.
+"""
 
 import codecs
 import errno

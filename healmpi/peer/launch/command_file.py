@@ -1,4 +1,4 @@
-"""The file that says to which command a checkpoint folder belongs (docs/formats.md).
+"""The file that says to which command a checkpoint folder belongs: a `Command` as JSON.
 
 It has only digests and the names of options and files, since an argument may be a secret.
 """

@@ -1,6 +1,8 @@
-"""The named records at the start of a carried state (docs/formats.md). A hub reads them without torch.
+"""The named records at the start of a carried state. A hub reads them without torch.
 
-They hold what the description of a model does not list, so they leave its schema hash as it is.
+They hold what the description of a model does not list, so they leave its schema hash as it is. Each
+overrides a tensor of its name. The numbered records follow: a uint32 and the bytes of a tensor. That
+number is its place among the sorted names that the description lists with a dtype.
 """
 
 import struct

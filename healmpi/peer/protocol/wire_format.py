@@ -1,4 +1,4 @@
-"""The frame in which every message between members travels (docs/protocol.md).
+"""The frame in which every message between members travels.
 
 A frame has four bytes for the length of its head, the head as JSON, and maybe a message in the
 format of healmpi/transport/wire.py, or a batch in that of peer/round/encoding.py.

@@ -1,7 +1,7 @@
 """Notices that a restarted script leaves out trainings, as after `if os.path.exists(output)`.
 
 By its count alone, the next training would get the result of one that was left out. So a launched
-peer stores where in the script each stage was begun (docs/formats.md).
+peer stores where in the script each stage was begun.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""The record of a stage's end (docs/formats.md)."""
+"""The record of a stage's end, which end.json has as a JSON object."""
 
 import json
 from typing import Any, NamedTuple

@@ -1,4 +1,4 @@
-"""Each message has the bytes that docs/protocol.md describes, and other bytes are rejected."""
+"""Each message has the bytes that wire_format.py describes, and other bytes are rejected."""
 
 import json
 import typing

@@ -1,4 +1,8 @@
-"""The state of the layers in `model.local`, which only their own peer saves (docs/formats.md)."""
+"""The state of the layers in `model.local`, which only their own peer saves, as local.bin.
+
+That is a value of carried/serialization.py, and then its CRC-32 as a little-endian uint32. The value
+has `format`, the tensors and extra states in `values`, and the names without a value in `absent`.
+"""
 
 import contextlib
 import zlib
