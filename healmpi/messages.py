@@ -9,8 +9,6 @@ position in the order of declarations; all ranks of a run check that they agree 
 store the names.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Turns a program's options, which may contain classes and functions, into the tables of TOML."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Mapping

@@ -15,8 +15,6 @@ msgspec, attrs or pydantic would replace about a sixth of this file, and delay t
 rank by 16 to 93 ms. OmegaConf reads YAML, so `--set` could not take the values of a TOML file.
 """
 
-from __future__ import annotations
-
 import codecs
 import dataclasses
 import functools

@@ -12,8 +12,6 @@ Reading a file never selects a class by name: a state is put into an object that
 configuration has created.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import re

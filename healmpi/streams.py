@@ -4,8 +4,6 @@ There is no global generator. Streams with different keys are independent, and a
 depend on the rank of its node, so a run gives the same bits on any number of ranks.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 import random

@@ -6,8 +6,6 @@ This writes NAME.h5 with HEAL as published, and NAME-plus.h5 with heal+ unless t
 run.algorithm. What each run prints goes to a file of the same name that ends in .txt.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Iterator

@@ -29,8 +29,6 @@ Modules, from a file to a page:
     compare, identical_runs, export, published/, bench/             the other commands of cli.py
 """
 
-from __future__ import annotations
-
 __version__ = "0.6.0"  # the same as the version of healmpi
 
 _HOMES = {

@@ -3,8 +3,6 @@
 Files before schema 1.18 do not record these, and get no caveat.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from healmpi_analysis.formatting import listed

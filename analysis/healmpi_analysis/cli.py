@@ -15,8 +15,6 @@ even if the output stream is closed or full.
 To read a folder whose name is also a command, such as `bench`, write `./bench`.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import errno

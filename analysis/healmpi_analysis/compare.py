@@ -15,8 +15,6 @@ intervals.
   machine changes. Their ratios and intervals are those of ratios.py.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Draws and saves the figures of a report: the main one, and those of the questions that were named."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 
 from healmpi_analysis import page, terminal

@@ -4,8 +4,6 @@ Spreadsheets run a cell as a formula if it begins with =, +, - or @, even in quo
 cell gets an apostrophe in front, which is the usual protection.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from typing import Any

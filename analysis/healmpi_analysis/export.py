@@ -5,8 +5,6 @@ FOLDER`; each step is a cycle and is stamped with the wall time at which it ende
 the package `tensorboard`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import importlib.util

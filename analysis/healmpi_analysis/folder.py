@@ -10,8 +10,6 @@ files that were written by earlier calls. Only these are replaced or removed. If
 overwrite any other file, an error is raised before anything is replaced.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -3,8 +3,6 @@
 Sizes are decimal: 1 kB is 1000 B. Only the message sizes of benchmarks are in powers of two.
 """
 
-from __future__ import annotations
-
 import math
 import textwrap
 from collections.abc import Callable, Collection, Mapping, Sequence

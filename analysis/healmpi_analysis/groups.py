@@ -14,8 +14,6 @@ The central baseline is one node with all data, an upper reference for decentral
 recognized by its single node and the absence of messages, not by its name.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import json

@@ -4,8 +4,6 @@ Runs with equal configuration, seed and versions must give the same bits, on any
 with any MPI. All tables are compared except names, times and facts about ranks.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The values are per cycle, summed or averaged over nodes, so that a thousand runs
 `nodes` loads one run node by node.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 

@@ -4,8 +4,6 @@ Scores are measured only in evaluated cycles. With `evaluation.every = 10`, the 
 reaches a goal may be found up to 9 cycles late.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

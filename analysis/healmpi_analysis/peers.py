@@ -3,8 +3,6 @@
 Peers have no common clock. Each life of a peer is placed by the age of the last team that it was in.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Sequence
 from pathlib import Path

@@ -15,8 +15,6 @@ logarithm), a method that is as fast as its opponent wins 1.9 % and loses 2.8 %.
 as fast wins 71.4 %. `python -m pytest -s tests/analysis/test_paired_ratios.py` prints these cases.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -5,8 +5,6 @@ rank with the largest total so far. *Wall seconds* also include evaluation and r
 with the first recorded cycle and include warm-up cycles.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Callable, Collection, Iterable, Sequence

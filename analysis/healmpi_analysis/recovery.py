@@ -15,8 +15,6 @@ Directly after a crash, the local views change in every cycle, and the number of
 by chance.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass

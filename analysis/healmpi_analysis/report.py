@@ -11,8 +11,6 @@ VALID. A file that cannot be read does not stop the report; the page gives the r
 replaces the old one only when it is complete (folder.py).
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Collection, Iterator, Sequence

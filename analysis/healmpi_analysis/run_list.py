@@ -1,7 +1,5 @@
 """The last section of a report: which runs it has, with their verdicts, options and provenance."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterable, Sequence
 from pathlib import Path

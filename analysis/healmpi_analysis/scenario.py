@@ -5,8 +5,6 @@ the options of the fault section that are switched on. An unknown option therefo
 a run without faults.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence

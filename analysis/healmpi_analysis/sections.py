@@ -3,8 +3,6 @@
 A section is a table. It has figures only if its question was asked for.
 """
 
-from __future__ import annotations
-
 import functools
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence

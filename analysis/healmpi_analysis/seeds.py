@@ -3,8 +3,6 @@
 The report, `healmpi.plot` and `healmpi.intervals` all take their numbers from here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

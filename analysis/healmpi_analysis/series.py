@@ -1,7 +1,5 @@
 """Reduce a run to values per cycle and per rank, in one pass. records.Record describes them."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Collection, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ An option that a run has not used does not keep it from its group. A correction 
 does.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass

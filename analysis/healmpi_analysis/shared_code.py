@@ -6,8 +6,6 @@ analysis alone contains copies, which Python prefers to `results.py` and `files.
 would not survive a checkout on Windows.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import sys
 from pathlib import Path

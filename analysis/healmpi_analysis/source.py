@@ -7,8 +7,6 @@ The modules in `results` open and check the files, join parts, and show every ve
 form. Tables are read block by block, so memory is bounded for runs of any length.
 """
 
-from __future__ import annotations
-
 import contextlib
 import contextvars
 import fnmatch

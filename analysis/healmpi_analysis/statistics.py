@@ -15,8 +15,6 @@ of scipy.stats give the same numbers, but their import takes four times as long,
 test against a minimum difference.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A dash stands for a number that was not measured, or for the interval of a singl
 that an event could have been observed but happened in no run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import asdict, replace
 

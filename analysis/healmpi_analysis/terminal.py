@@ -4,8 +4,6 @@ Closed or full streams do not affect a command: what cannot be written is droppe
 that a stream cannot encode are escaped.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import time

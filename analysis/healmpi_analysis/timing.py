@@ -4,8 +4,6 @@ Weak scaling compares runs with equal numbers of nodes per rank. They may also d
 that depend on the number of nodes, such as the view size. Everything else must be equal.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

@@ -11,8 +11,6 @@ dead nodes in views, do not count.
 more than 1024 nodes, only 1024 evenly spaced nodes are starts, and the diameter is a lower bound.
 """
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass
 

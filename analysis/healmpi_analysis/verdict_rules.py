@@ -3,8 +3,6 @@
 verdicts.py and ratios.py apply them. The rows are in the order in which they are tried there.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from healmpi_analysis import page, ratios, verdicts

@@ -25,8 +25,6 @@ The thresholds are conventions that suit suite S. There HEAL's accuracy on skewe
 6.7 points between cycles without any fault, and a SWING of 3 would leave its survival undecided.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

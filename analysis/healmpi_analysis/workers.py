@@ -1,7 +1,5 @@
 """Share independent calls among processes, one for each core. h5py lets only one thread work."""
 
-from __future__ import annotations
-
 import contextlib
 import multiprocessing
 import os

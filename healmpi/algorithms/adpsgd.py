@@ -15,8 +15,6 @@ Averaging thus preserves the sum of the two models, whatever the nodes learn in 
 Buffers get no differences added: a node averages them with its neighbour's, or takes those of y.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 

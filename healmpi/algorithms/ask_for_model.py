@@ -16,8 +16,6 @@ The model counts in the bytes, but not among the models sent. After five rounds 
 once with the rule `isolated`, the node uses its initial model.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -11,8 +11,6 @@ Each change of the server's model is a new version, and clients report the versi
 have trained. A model's staleness is the difference between that version and the current one.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

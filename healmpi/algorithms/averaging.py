@@ -5,8 +5,6 @@ one by one in the given order, which is that of node ids. The shipped rules are 
 custom one is set by `rule.average = "module:Name"`.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 import weakref

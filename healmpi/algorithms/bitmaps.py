@@ -1,7 +1,5 @@
 """Sets of node ids with a bit for each node, so that thousands of them fit into a packet."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import numpy as np

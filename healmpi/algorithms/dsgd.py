@@ -6,8 +6,6 @@ does not in epidemic.py. The weight of a model that does not arrive stays with t
 the topology has no weights, all models that arrive count equally.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import ClassVar
 

@@ -5,8 +5,6 @@ Douillard and Donchev 2025, arXiv 2502.12996). One whole model is under way at a
 heal_fast/outbox.py applies the idea to several changes at once, which arrive slice by slice.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -12,8 +12,6 @@ ones either: models that arrive later are averaged in the next cycle. A node tha
 in a round (participation.py) only averages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar

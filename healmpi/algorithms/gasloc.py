@@ -13,8 +13,6 @@ each cycle they diverge for mu >= 0.71 if each node has one peer, and for mu >= 
 fixed graph with links in both directions they do not.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 

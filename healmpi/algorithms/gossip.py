@@ -14,8 +14,6 @@ If messages take longer than a tick, a node does not wait: it merges models when
 after its current training.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar

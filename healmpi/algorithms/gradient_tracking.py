@@ -19,8 +19,6 @@ then y_i is the whole change of the model, and c_i is subtracted after the train
 Robust averages protect the models from Byzantine nodes, but not the corrections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 

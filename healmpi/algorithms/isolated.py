@@ -7,8 +7,6 @@ lower bound: what a node achieves without the others. With `none` only the overl
 In a suite, the centralized baseline ignores the number of nodes and the faults.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, ClassVar
 

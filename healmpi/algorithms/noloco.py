@@ -17,8 +17,6 @@ If beta = gamma, the models phi_j cancel out:
 Nodes then send only theta. Otherwise they also send phi - theta, and messages are twice as long.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 

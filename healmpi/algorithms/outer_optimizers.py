@@ -36,8 +36,6 @@ tests/algorithms/test_against_flower.py. Other models can differ more: so small 
 rounding errors, and Flower also applies its optimizer to buffers.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -11,8 +11,6 @@ A custom rule supports this with the option `participation: float = participatio
 asks `self.takes_part(cycle)`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Sequence
 from typing import Any

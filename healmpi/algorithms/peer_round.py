@@ -4,8 +4,6 @@ They send one vector as MODEL, count all vectors equally, and keep a record for 
 their methods return is not checked, since that takes time. They look after buffers themselves.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 

@@ -21,8 +21,6 @@ A node that restarts without its state begins with the weight 1, so the mean is 
 Robust averages ignore the weights.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 

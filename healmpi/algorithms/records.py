@@ -6,8 +6,6 @@ so errors of the transport are found, too. If a Byzantine behaviour altered a me
 one counts (`as_sent`), separately for each receiver.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

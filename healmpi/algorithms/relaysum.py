@@ -20,8 +20,6 @@ The crash of an inner node splits its tree until a newcomer replaces it. A subtr
 nodes then learns at m / n of the rate.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar

@@ -10,8 +10,6 @@ All nodes compute the same choice from the seed, so only the values are sent.
 Attacks alter these values themselves, not an update.
 """
 
-from __future__ import annotations
-
 import functools
 from dataclasses import dataclass
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """What surrounds each call of the API: the ranks, the exceptions of users, temporary folders."""
 
-from __future__ import annotations
-
 import contextlib
 import numbers
 import os

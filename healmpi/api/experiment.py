@@ -1,7 +1,5 @@
 """One run, from Python."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any, Literal

@@ -1,7 +1,5 @@
 """The figure that `plot` returns."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import matplotlib.pyplot as plt

@@ -1,7 +1,5 @@
 """Lets a run share a process with its caller: neither sees the global settings of the other."""
 
-from __future__ import annotations
-
 import _thread
 import contextlib
 import gc

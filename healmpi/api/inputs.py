@@ -1,7 +1,5 @@
 """Turns what a program passes, dictionaries and live objects, into the tables of a TOML file."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

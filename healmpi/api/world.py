@@ -1,7 +1,5 @@
 """The ranks of a script. They meet in the first call, and stay together until the script ends."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

@@ -4,8 +4,6 @@ If a message never arrives, the first rank saves the results, reports what it wa
 exits with the code for invalid results. The launcher then ends the other ranks.
 """
 
-from __future__ import annotations
-
 import datetime
 import os
 import platform

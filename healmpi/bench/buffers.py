@@ -13,8 +13,6 @@ misaligned copy can take twelve times as long. The models of `average`, `healing
 not aligned.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 from typing import Any

@@ -10,8 +10,6 @@ measuring.py calls the methods of a case on each of its ranks in this order:
 The first steps are warm-up. Each benchmark in benchmarks/ defines subclasses of Case.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar, NamedTuple

@@ -18,8 +18,6 @@ With unchanged code, a slowdown was reported in 0 of 10 pairs of runs on an idle
 10 on a busy one. If all times grow by 50 %, at least 40 % of the cases are reported.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 Each rank is pinned to one core, unless the launcher has done so.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Collection, Sequence

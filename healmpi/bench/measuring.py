@@ -8,8 +8,6 @@ Between machines a single round could take hours. So the first round measures th
 leaves out the cases that would take too long on it.
 """
 
-from __future__ import annotations
-
 import math
 import resource
 import threading

@@ -19,8 +19,6 @@ Trips are one-way messages that must follow each other. A time can be below its 
 shaper, which lets short bursts pass faster than the measured rate.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A `Tap` records it, a csv file stores it (docs/formats.md), and `Player` replays
 transport of a run. So the replay has the same MPI calls as a run, but needs no torch.
 """
 
-from __future__ import annotations
-
 import hashlib
 import time
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """Writes a folder from which SimGrid replays a pattern (bench/simgrid.py). Needs no SimGrid."""
 
-from __future__ import annotations
-
 import shlex
 from importlib import resources
 from pathlib import Path

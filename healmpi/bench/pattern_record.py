@@ -4,8 +4,6 @@ A results file counts the traffic of each node, but does not say who sent to who
 is deterministic, so `record` repeats it and watches its transport. Other runs pay nothing for that.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path

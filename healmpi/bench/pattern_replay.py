@@ -1,7 +1,5 @@
 """Sends the messages of a recorded pattern over MPI, and times them. Needs no torch."""
 
-from __future__ import annotations
-
 import statistics
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence

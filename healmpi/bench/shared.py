@@ -1,7 +1,5 @@
 """What several benchmarks share: cases for lower bounds, and healmpi's transport and hub groups."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ waits for them and closes the tick (transport/mpi/steps.py). The format has no s
 an acknowledgement is a message of its own. Creating a communicator is left out.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator

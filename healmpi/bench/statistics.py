@@ -8,8 +8,6 @@ The confidence interval contains the median in at least 96 % of cases if rounds 
 With a correlation of 0.6, that takes 25 rounds.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Sequence

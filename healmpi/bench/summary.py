@@ -4,8 +4,6 @@ Bounds use the fastest tenth of their samples. With more ranks than cores they c
 MPI's own barriers wait for a core. A median of fewer than 6 rounds has no interval.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import Counter

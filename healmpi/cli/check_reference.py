@@ -1,7 +1,5 @@
 """The command `healmpi check-reference`: compare results with reference results."""
 
-from __future__ import annotations
-
 import argparse
 import math
 from collections.abc import Sequence

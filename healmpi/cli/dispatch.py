@@ -5,8 +5,6 @@ but not valid; 75 (EX_TEMPFAIL) stopped early with its state saved, so that the 
 continue it. Under mpirun only rank 0 prints.
 """
 
-from __future__ import annotations
-
 import argparse
 import atexit
 import contextlib

@@ -1,7 +1,5 @@
 """The command `healmpi export-model`: write the network of a run or team for use with torch."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Mapping
 from pathlib import Path

@@ -3,8 +3,6 @@
 For a suite it is a table with one row per set of runs that differ only in the seed.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 import sys

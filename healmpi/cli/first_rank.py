@@ -1,7 +1,5 @@
 """Lets one process execute a command that only reads and writes files."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 

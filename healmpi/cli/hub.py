@@ -1,7 +1,5 @@
 """The command `healmpi hub`: average for a team of peers, and remember its model."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import logging

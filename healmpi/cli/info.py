@@ -1,7 +1,5 @@
 """The command `healmpi info`: summarize a results file."""
 
-from __future__ import annotations
-
 import argparse
 
 from healmpi.cli.arguments import add_no_verify

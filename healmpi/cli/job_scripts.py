@@ -3,8 +3,6 @@
 An installation has them in PREFIX/share/healmpi/jobs (`data-files` of pyproject.toml).
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """The command `healmpi jobs`: write the job scripts to a folder."""
 
-from __future__ import annotations
-
 import argparse
 import shlex
 

@@ -1,7 +1,5 @@
 """The command `healmpi key`: write the key of a team of peers."""
 
-from __future__ import annotations
-
 import argparse
 
 from healmpi.cli.first_rank import by_first_rank

@@ -1,7 +1,5 @@
 """The command `healmpi merge`: make a results file from the parts of a killed run."""
 
-from __future__ import annotations
-
 import argparse
 
 from healmpi.cli.first_rank import by_first_rank

@@ -1,7 +1,5 @@
 """The command `healmpi pattern`: record, replay or export the communication of a run."""
 
-from __future__ import annotations
-
 import argparse
 
 from healmpi.cli.arguments import AS_WRITTEN, add_edited, add_exit_file

@@ -1,7 +1,5 @@
 """The command `healmpi replay`: recompute a real-time run, and compare the models."""
 
-from __future__ import annotations
-
 import argparse
 
 from healmpi.cli.first_rank import by_first_rank

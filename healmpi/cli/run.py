@@ -1,7 +1,5 @@
 """The command `healmpi run`: run one experiment."""
 
-from __future__ import annotations
-
 import argparse
 from pathlib import Path
 

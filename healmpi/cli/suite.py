@@ -1,7 +1,5 @@
 """The command `healmpi suite`: run a set of experiments."""
 
-from __future__ import annotations
-
 import argparse
 from functools import partial
 

@@ -1,7 +1,5 @@
 """The commands `healmpi team create | invite | list | revoke`: a key for each member of a team."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The command `healmpi verify`: check results files and parts for damage."""
 
-from __future__ import annotations
-
 import argparse
 
 from healmpi.cli.first_rank import by_first_rank

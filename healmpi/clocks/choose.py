@@ -13,8 +13,6 @@ Each clock has a folder, whose files implement the same interfaces:
     driver.py               engine/driver.py:Driver
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """What a node sends and trains on in a round. Timeouts and the period allow for it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

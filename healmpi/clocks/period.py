@@ -1,7 +1,5 @@
 """The length of a cycle, in ticks. docs/clocks.md has a table of the defaults."""
 
-from __future__ import annotations
-
 import math
 
 from healmpi import streams

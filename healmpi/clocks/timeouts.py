@@ -25,8 +25,6 @@ In lockstep the pace is node/pace.py:LOCKSTEP. `limits.step_timeout_s`, after wh
 an option and is not computed. The functions that a Peer needs too are in waits.py.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

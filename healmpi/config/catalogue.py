@@ -12,8 +12,6 @@ Topologies, rules, averages and algorithms come from protocol/catalogue.py. A cu
 as "module:Name". Nothing here imports torch or MPI.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ rejects impossible combinations (resolution/). It never changes a value that the
 it loads data only if the number of nodes follows from their owners.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Gives a run the defaults that it began with, if they have changed since."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any

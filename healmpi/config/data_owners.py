@@ -1,7 +1,5 @@
 """Counts the owners in the data: the only fact about a configuration that needs its samples."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ All options that have an effect are compared, and so are the contents of custom 
 files. A stored configuration comes in today's form from files/stored_options.py.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Collection, Iterator, Mapping

@@ -5,8 +5,6 @@ Each consists of the general options below and of those that data sets, models a
 has no null. The sections that a Peer has too are in protocol/sections.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """The waits that runs (clocks/timeouts.py) and peers have in common, in ticks."""
 
-from __future__ import annotations
-
 from healmpi.config.protocol.sections import ClockSection
 from healmpi.node.pace import Pace
 from healmpi.transport.clock import TICKS_IN_S

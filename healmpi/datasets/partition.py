@@ -14,8 +14,6 @@ With a small alpha, 'dirichlet' can leave nodes without samples. `_fill_empty` g
 one, so the partition is slightly less skewed than alpha implies.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ MPI. An action that would fail there, or would change results, is therefore reje
 with a clear message. Shipped classes are not checked, since that takes time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from types import NoneType
 from typing import Any

@@ -7,8 +7,6 @@ check for all. Then each average is recomputed where it is made (`Recomputed`). 
 arithmetic, but not that the models are those that were sent.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping, Sequence
 

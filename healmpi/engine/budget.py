@@ -1,7 +1,5 @@
 """When a run is complete: after `run.cycles`, `run.seconds` or `run.megabytes`."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -4,8 +4,6 @@ Only the ids of one view can be in all views. So the ranks agree on the shortest
 ids alone, in reductions whose size does not depend on the number of nodes.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from itertools import chain

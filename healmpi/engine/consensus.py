@@ -5,8 +5,6 @@ order, so every rank gets the same mean. Large models are added piece by piece, 
 of a model, and not at all if their checksums show that all nodes hold the same one.
 """
 
-from __future__ import annotations
-
 import math
 import zlib
 from collections.abc import Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ separately. Ranks that meet there use joint_end_of_cycle.py; real time has
 clocks/realtime/deferred_evaluation.py.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 import zlib

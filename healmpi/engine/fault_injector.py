@@ -3,8 +3,6 @@
 All ranks compute the same victims; a fault is carried out on the rank that hosts the victim.
 """
 
-from __future__ import annotations
-
 import functools
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence

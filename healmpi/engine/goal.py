@@ -1,7 +1,5 @@
 """When a run with `run.until_goal` has reached its goal, by the rule of results/curves.py."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from healmpi.config.configuration import Config

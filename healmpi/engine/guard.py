@@ -3,8 +3,6 @@
 So no rank waits for one that has failed.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 from contextvars import ContextVar

@@ -3,8 +3,6 @@
 After the run, bare MPI calls move and add the same bytes (transport/mpi/baseline.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ Models are evaluated at once, the nodes of all ranks are compared, and rank 0 au
 Ranks add up a few numbers. Rank 0 gathers from all only what it audits, and complaints.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

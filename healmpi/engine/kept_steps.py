@@ -4,8 +4,6 @@ Only the receiver knows whether it has averaged a model, so after each cycle its
 sender's rank.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

@@ -7,8 +7,6 @@ this host is used there only for at least MANY nodes. Each rank gathers the view
 each cycle, so the ranks must also be few for their nodes.
 """
 
-from __future__ import annotations
-
 import platform
 import time
 from collections.abc import Sequence

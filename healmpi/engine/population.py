@@ -1,7 +1,5 @@
 """The nodes of one rank: how they are created, replaced, restarted and saved, and their final models."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Collection, Sequence, Set
 from typing import Any

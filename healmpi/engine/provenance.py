@@ -4,8 +4,6 @@ Results are made to be shared. So they get only the values of the environment va
 and no arguments but those of healmpi's own commands.
 """
 
-from __future__ import annotations
-
 import datetime
 import functools
 import hashlib

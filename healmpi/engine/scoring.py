@@ -5,8 +5,6 @@ that hold the same model divide the pieces of the test set among themselves. The
 on any number of ranks, and are added in the same order, so the bits are the same too.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence

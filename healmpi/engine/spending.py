@@ -7,8 +7,6 @@ With the unit 'node', a global model hides an update behind the noise of all nod
 of HEAL's rule in lockstep are followed through their records (algorithms/records.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 

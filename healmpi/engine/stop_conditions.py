@@ -6,8 +6,6 @@ that ends every cycle. A run stops while there is still twice the time needed fo
 for saving its state. The longest cycle and the longest save so far serve as estimates.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterable

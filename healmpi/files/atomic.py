@@ -5,8 +5,6 @@ on the disk before the rename (`synced_file`); `write_whole` does both. Even the
 come back, until `sync_folder` has returned. All functions raise OSError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterable, Iterator

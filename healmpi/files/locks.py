@@ -6,8 +6,6 @@ Locks of flock(2) and lockf(3) do not see each other on Linux. So a lock file mu
 or two versions of healmpi no longer exclude each other.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import errno

@@ -1,7 +1,5 @@
 """Keeps a full disk or a closed pipe behind standard output from ending a run."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

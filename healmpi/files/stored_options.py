@@ -7,8 +7,6 @@ default can change, and stored runs stay what they were.
 The analysis shares this module, so it imports nothing else of healmpi.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import hashlib

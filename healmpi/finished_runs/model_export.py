@@ -1,7 +1,5 @@
 """Rebuilds the network of a finished run, and writes it for use without healmpi."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Sequence
 from dataclasses import fields

@@ -1,7 +1,5 @@
 """Compares results with reference results, and makes references of results (docs/classes.md)."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math

@@ -4,8 +4,6 @@ A file has one JSON value in each line: a head with the platforms, the runs, and
 SHA-256 of all lines before it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Recomputes a real-time run from its journals, and compares the models with its results."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Rebuilds the configuration of a finished run from what its results file stores."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@
 the logarithm of their number, unless ranks can die: then no rank may depend on a third.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -6,8 +6,6 @@ averages are those of scikit-learn's `roc_auc_score` (one against the rest) and 
 Arrays of the functions are [samples, labels], with a column for each class or label.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from healmpi.datasets.data import Dataset

@@ -10,8 +10,6 @@ replaces both. torch's own layers take almost twice as long. Batching several no
 whether as a grouped convolution or as one matrix product.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ torch networks return logits as [samples, classes]. Layers with a hand-written g
 [..., classes, samples], since torch is faster along the last axis.
 """
 
-from __future__ import annotations
-
 import functools
 
 import numpy as np

@@ -3,8 +3,6 @@
 This module does not import torch, so a dry run knows the sizes of shipped models without it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Turns a lack of memory before a run into a refusal that names the file and a way out."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Selects the parameters and buffers that stay on their node: the patterns of `model.local`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 

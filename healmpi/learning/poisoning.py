@@ -5,8 +5,6 @@ Sources: flipped labels, Tolpegin et al. 2020; a trigger in the corner of images
 share of samples with it are choices of healmpi, since they must suit any data set.
 """
 
-from __future__ import annotations
-
 import functools
 
 import numpy as np

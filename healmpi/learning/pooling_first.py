@@ -3,8 +3,6 @@
 Both are monotonic, so outputs and gradients keep their bits.
 """
 
-from __future__ import annotations
-
 from torch import nn
 
 _NEW_OUTPUT = (nn.Conv2d, nn.BatchNorm2d, nn.GroupNorm)

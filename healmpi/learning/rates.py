@@ -1,7 +1,5 @@
 """Tells learning rules the learning rate, which a schedule can change from cycle to cycle."""
 
-from __future__ import annotations
-
 import itertools
 import statistics
 

@@ -1,7 +1,5 @@
 """The layers of residual networks for small images (He, Zhang, Ren, Sun 2016, section 4.2)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import torch

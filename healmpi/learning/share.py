@@ -3,8 +3,6 @@
 All samples keep their indices, so shards, owners and classes stay as they are.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

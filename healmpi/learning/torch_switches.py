@@ -1,7 +1,5 @@
 """The switches of torch that apply to a whole process, and that change bits or are set by a run."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial

@@ -3,8 +3,6 @@
 With `data.local` no sample is on every rank, so random ones stand in for them.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from healmpi import streams

@@ -4,8 +4,6 @@ Autograd makes a temporary matrix for each layer, and adds it to a gradient that
 zeroed. With small batches, that takes longer than the products themselves.
 """
 
-from __future__ import annotations
-
 import torch
 from torch import nn
 

@@ -6,8 +6,6 @@ between two ranks: a burst of 247 kB models took 230 us each with the default, a
 this setting. With another C library nothing is changed.
 """
 
-from __future__ import annotations
-
 import ctypes
 import gc
 

@@ -1,7 +1,5 @@
 """The limits of this process's control group and of those above it, in both versions of cgroup."""
 
-from __future__ import annotations
-
 import math
 import re
 from pathlib import Path

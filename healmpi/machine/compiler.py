@@ -4,8 +4,6 @@ The code must run without numba. So it works on pointers, allocates only on the 
 raise. As in C, nothing checks an index.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from typing import Any

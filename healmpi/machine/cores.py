@@ -4,8 +4,6 @@ With OMP_PROC_BIND or KMP_AFFINITY, OpenMP binds the thread that loads torch to 
 query would return that one core only.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import platform

@@ -1,7 +1,5 @@
 """Finds out from the environment whether mpirun, mpiexec or srun has started this process."""
 
-from __future__ import annotations
-
 import os
 import sys
 

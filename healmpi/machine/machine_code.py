@@ -9,8 +9,6 @@ it. Without one, each process compiles. A file's name stands for the source and 
 different machines can share a disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

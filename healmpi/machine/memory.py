@@ -1,7 +1,5 @@
 """How much memory this process may have and can still get, and whether an error says it got none."""
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -8,8 +8,6 @@ splits the blocks of models, so the heap grows now and then, and it aligns them 
 Depending on these addresses, adding two vectors of 100 MB took between 25 and 56 ms.
 """
 
-from __future__ import annotations
-
 import weakref
 
 import numpy as np

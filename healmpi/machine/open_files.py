@@ -1,7 +1,5 @@
 """The limit of a process's open files, which counts its sockets too."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

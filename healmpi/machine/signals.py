@@ -4,8 +4,6 @@ Until `defer` is called there is no work to lose, and a signal takes its usual c
 signal does so, too.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

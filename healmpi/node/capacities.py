@@ -1,7 +1,5 @@
 """What the links of a run can carry, for rules whose real counterparts are told so by their users."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from healmpi.state import Configured

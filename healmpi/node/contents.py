@@ -10,8 +10,6 @@ A single float32 vector is the payload itself. Anything else becomes these 32-bi
 The message's number counts the ids in its lowest 30 bits. The others describe the `Sender`.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The events that a host passes to a node, and the actions that the node returns."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ This is bookkeeping of the benchmark. Rules report to it (node/rule.py:Rule.reco
 only to hand their last averaged model to a node that restarts.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -15,8 +15,6 @@ A training can be computed at any moment before its end, which depends on the nu
 while a node trains, `step_gradient` is the only method of a subclass that is called.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 

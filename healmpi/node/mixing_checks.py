@@ -3,8 +3,6 @@
 All functions raise Misuse, with a sentence that names the method.
 """
 
-from __future__ import annotations
-
 import contextlib
 import traceback
 from collections.abc import Iterator, Mapping

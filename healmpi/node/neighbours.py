@@ -1,7 +1,5 @@
 """The state that a `MixingRule` keeps for each of its neighbours."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """A node, which passes each event to its overlay or its rule, and schedules both."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar, cast
 

@@ -1,7 +1,5 @@
 """The base class of overlays, shipped and custom (docs/extending.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import ClassVar
 

@@ -4,8 +4,6 @@ clocks/timeouts.py computes the pace of a run. A rule only adds up its durations
 algorithms/heal/hub.py:Hub.collecting_time is how long a hub waits for its clients.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 TICKS_IN_S = 1_000_000

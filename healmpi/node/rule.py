@@ -1,7 +1,5 @@
 """The base class of learning rules, shipped and custom (docs/extending.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, NamedTuple
 

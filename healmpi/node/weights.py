@@ -4,8 +4,6 @@ Source of the Metropolis-Hastings weights: Xiao, Boyd, Kim 2007, "Distributed av
 least-mean-square deviation".
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 

@@ -5,8 +5,6 @@ whose links have weights and work in both directions. It is built from the publi
 hyper-hypercube (`_Cube`) and its simple Base-(k+1) graph (`_Blocks`). `base` is k + 1.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass, replace

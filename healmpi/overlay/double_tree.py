@@ -5,8 +5,6 @@ its root, and the children of node i are 2 i + 1 and 2 i + 2. The second is its 
 the last node as its root. A node has at most four links.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import ClassVar
 

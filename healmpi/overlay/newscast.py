@@ -16,8 +16,6 @@ An entry is one number, age << 20 | id, with the age in cycles, so that the late
 first when sorted.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence

@@ -4,8 +4,6 @@ Source: Ying et al. 2021. Each node sends one model and receives one, from anoth
 number of nodes n is a power of two, any log2 n consecutive cycles give all nodes the exact mean.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 from healmpi.overlay.periodic import Periodic

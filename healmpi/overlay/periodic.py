@@ -4,8 +4,6 @@ All nodes compute their links from the number of the cycle, without a message. A
 node id, so nodes continue to send to dead peers, and a newcomer takes over its predecessor's links.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import ClassVar
 

@@ -22,8 +22,6 @@ If it then claims the place, it yields in the next cycle.
 With `clock.phases = 'random'`, a takeover can take a few cycles.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import ClassVar
 

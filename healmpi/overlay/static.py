@@ -9,8 +9,6 @@ A link belongs to a node id, so a newcomer takes over the links of its predecess
 repaired: nodes continue to send to dead neighbours.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Sequence

@@ -6,8 +6,6 @@ ranks get the same one without communication. The topology creates the overlays 
 rank.
 """
 
-from __future__ import annotations
-
 import random
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Mapping, Sequence

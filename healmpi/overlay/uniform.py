@@ -13,8 +13,6 @@ All nodes compute the same circle and the same pairs from the seed, without a me
 include dead nodes, so after crashes some messages are lost.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -9,8 +9,6 @@ It does not cover the code of installed packages, the contents of files that the
 variables of the environment, or globals that are looked up by a computed name.
 """
 
-from __future__ import annotations
-
 import bisect
 import dis
 import enum

@@ -10,8 +10,6 @@ Their names in `sys.modules` get a prefix, so a file called test.py does not hid
 `test` from other code.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

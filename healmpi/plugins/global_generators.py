@@ -4,8 +4,6 @@ Before healmpi calls a custom model, it seeds them from a stream that does not d
 Afterwards it restores their states.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections.abc import Iterator

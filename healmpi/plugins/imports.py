@@ -4,8 +4,6 @@ It reads the source and imports nothing. So it also finds what a function import
 and the answer does not depend on what else the process has loaded. Installed packages do not count.
 """
 
-from __future__ import annotations
-
 import ast
 import functools
 import importlib.util

@@ -4,8 +4,6 @@ Optional parameters keep their defaults, unless they are named like `input_shape
 The command line first tries to pass these two to others as well.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any

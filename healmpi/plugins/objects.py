@@ -7,8 +7,6 @@ An object that can be imported from a file is named "module:Name", as on the com
 is named "python:Name@1a2b3c4d", after its digest, so different code makes a different configuration.
 """
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import functools

@@ -5,8 +5,6 @@ digests, so that name must stay the same wherever the code moves. That concerns 
 code of a run can use, and so not the commands, the benchmarks or `Peer`.
 """
 
-from __future__ import annotations
-
 from types import ModuleType
 
 _DATASETS = "healmpi.datasets."

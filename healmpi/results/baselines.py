@@ -1,7 +1,5 @@
 """Says if a run has ended no better than a constant prediction, although it may be valid."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from healmpi.results.scores import leading_name

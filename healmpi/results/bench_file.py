@@ -4,8 +4,6 @@ They are small, so they are created in memory. docs/formats.md describes the for
 the one reader of all its versions, for `healmpi bench compare` and for the report.
 """
 
-from __future__ import annotations
-
 import io
 from dataclasses import dataclass
 from pathlib import Path

@@ -5,8 +5,6 @@ parts make more blocks. If each block opened each part again, the time would gro
 the parts. So their rows are first copied, part by part, into a nameless file beside the results.
 """
 
-from __future__ import annotations
-
 import math
 import shutil
 import tempfile

@@ -1,7 +1,5 @@
 """What a reader must know before comparing a run with others, and when there is no verdict."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

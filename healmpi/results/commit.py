@@ -4,8 +4,6 @@ A checkout is read from git's files, because a process under MPI should not fork
 commit is in `STAMP`, which `git archive` (.gitattributes) or the build of a wheel (setup.py) fills.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

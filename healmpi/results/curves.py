@@ -5,8 +5,6 @@ The figures of merit, `healmpi info`, `Result.curve` and the report all get thei
 A *block* holds some cycles of tables of /cycles, by name. Sets of nodes are bool [cycles, nodes].
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Notes on a custom rule whose messages are not what the run took them for."""
 
-from __future__ import annotations
-
 import json
 
 import h5py

@@ -1,7 +1,5 @@
 """Computes the figures of merit of a merged file. schema.py declares them."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from healmpi.faults.kinds import RESTART

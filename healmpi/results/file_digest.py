@@ -12,8 +12,6 @@ The digest is the attribute `sha256` of the root, which `root_sha256` does not c
 variable length, for which HDF5 has no checksum, so its digits can be filled in afterwards.
 """
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

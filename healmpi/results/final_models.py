@@ -1,7 +1,5 @@
 """Reads the final models of the nodes from a results file."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, NamedTuple
 

@@ -18,8 +18,6 @@ A link, pipe or folder in place of a part, state, index or lock is not read, wri
 Only the analysis, which writes nothing here, follows links to parts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

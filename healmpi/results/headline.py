@@ -7,8 +7,6 @@ one after it ends the healing.
 The times decide only which cycles count, never how many are run, so they change no model.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

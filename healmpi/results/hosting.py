@@ -4,8 +4,6 @@ With `run.placement = "cyclic"` the ranks get the nodes in turn. With `data.loca
 nodes whose files it has found: any nodes, or none.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections import Counter, defaultdict

@@ -3,8 +3,6 @@
 The verdict and the figures of merit are read from the file; `verdict.conclude` recomputes them.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import stat

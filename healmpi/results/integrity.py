@@ -8,8 +8,6 @@ docs/examples/digests.py is the exact recipe of the digests. Objects are checked
 read, so that HDF5 reads no other file, loads no plugin, and allocates no memory for a damaged size.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

@@ -7,8 +7,6 @@ Merging writes these groups, and the analysis reads them if there is no merged f
 cycles that all parts have. Nodes and ranks without a readable part have the value `missing`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -6,8 +6,6 @@ temporary name next to OUT and then renamed, so an incomplete OUT never exists. 
 parts again gives the same file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -4,8 +4,6 @@
 compression.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import io

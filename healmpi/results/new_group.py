@@ -4,8 +4,6 @@ HDF5 takes longer to open a small table or attribute than a tiny run takes to co
 digests, the verdict and the merge of a run get from memory what the same process has written.
 """
 
-from __future__ import annotations
-
 import bisect
 from collections.abc import Mapping
 from typing import Any

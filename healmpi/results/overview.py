@@ -1,7 +1,5 @@
 """Reads what is small in a results file: verdict, figures of merit, scores by cycle."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, NamedTuple
 

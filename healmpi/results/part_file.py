@@ -7,8 +7,6 @@ Merging, resuming and the analysis read parts through this view, and know no ver
 those of the stored file, so they are checked without the view.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 from collections.abc import Mapping

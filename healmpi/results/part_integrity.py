@@ -40,8 +40,6 @@ SIGKILL interrupts this, the rows of earlier flushes are unchanged, but the chec
 would be wrong, and HDF5 would not return them.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence

@@ -7,8 +7,6 @@ A part is used up to its first damaged flush, see part_integrity.py. Parts befor
 digests, so their numbers are checked instead.
 """
 
-from __future__ import annotations
-
 import io
 import os
 import re

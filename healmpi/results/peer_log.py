@@ -1,7 +1,5 @@
 """The format of the log of a healmpi.Peer, and how it is read. docs/formats.md describes it."""
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 import zlib

@@ -4,8 +4,6 @@ HDF5 only lays the file out, with spare rows. Rows are written straight into the
 counted in COMMITTED. When a table is full, a larger file replaces the old one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

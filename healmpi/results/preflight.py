@@ -4,8 +4,6 @@ Nothing is changed here. Even with `--force`, an existing file is replaced only 
 renaming. The parts of an earlier run are deleted in `PartsFolder.prepare`, after all checks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -7,8 +7,6 @@ A newcomer adds to what its id has spent, and a result that goes to several hubs
 outer optimizer, `epsilon_global` counts the average of each hub as published.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import math

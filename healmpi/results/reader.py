@@ -7,8 +7,6 @@ Files are opened without HDF5's locks. Each file has only one writer, many paral
 have no locks, and a killed writer must not prevent others from reading.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

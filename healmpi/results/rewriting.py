@@ -4,8 +4,6 @@ Resuming needs this for parts of earlier versions, and for another number of ran
 to no node (hub groups, faults, hits by class) go to the part that has the first node of the old one.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 `schema` describes the fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -44,8 +44,6 @@ Besides those in docs/results.md, `provenance` can have these attributes:
     earlier_jobs, privacy_plan    see EARLIER and PRIVACY_PLAN
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Classification has one score, accuracy, in the table `accuracy`. Other tasks hav
 `scores`, the main one first.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container, Iterable, Mapping
 from typing import Any, NamedTuple

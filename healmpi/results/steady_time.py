@@ -7,8 +7,6 @@ A median would not do. HEAL's clients choose their hubs at random, so with few n
 or three kinds of cycles, and the median jumps between them.
 """
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

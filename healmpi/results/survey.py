@@ -1,7 +1,5 @@
 """Reads all cycles of a merged file once, for its verdict and its figures of merit."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from typing import Any
 

@@ -9,8 +9,6 @@ Digests are those of the stored file, so they are checked first and without the 
 A table that was not recorded has the value `missing` of its column everywhere, and takes no memory.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator, Mapping
 from typing import Any

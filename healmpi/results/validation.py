@@ -11,8 +11,6 @@ All raise Wrong for the first problem. Their argument `found` has the objects of
 `integrity.plain_objects` returns them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from typing import Any, Protocol

@@ -4,8 +4,6 @@ VALID means that the run is complete and consistent, not that it has learned wel
 accuracy is valid. A run that lost a message without recording why is INVALID.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

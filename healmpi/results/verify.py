@@ -1,7 +1,5 @@
 """Checks whether files are undamaged: the lines that `healmpi verify` prints."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple

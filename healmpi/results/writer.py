@@ -9,8 +9,6 @@ SHA-256 (part_integrity.py). HDF5's own checksums would reject intact rows after
 flush.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

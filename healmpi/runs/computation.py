@@ -8,8 +8,6 @@ Whoever changes what a run computes raises VERSION and adds a correction. The st
 tests/engine/checkpoints/test_stored_checkpoints.py notice such a change.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from typing import NamedTuple

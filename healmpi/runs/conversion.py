@@ -9,8 +9,6 @@ A process that is killed before the commit leaves the old checkpoint as it was. 
 the next command completes the move.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Opens the files that otherwise only a run opens, so that a dry run refuses what a run refuses."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

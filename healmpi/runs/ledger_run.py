@@ -1,7 +1,5 @@
 """The ledger of a run: its keys and its folder before the first cycle, its root after the last."""
 
-from __future__ import annotations
-
 import shutil
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Prepares a run with `data.local`, in which a rank has only the samples of its own nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tells the user early if evaluation takes most of a run's time, and which options reduce it."""
 
-from __future__ import annotations
-
 from healmpi.config.configuration import Config
 from healmpi.engine.end_of_cycle import Progress, Watch
 from healmpi.job.process import note

@@ -5,8 +5,6 @@ suite can each take a whole run. Only the *least* that the run can need leads to
 what all nodes hold when their first training ends, and leaves out whatever depends on chance.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """How a run is executed: what it may do with existing files, and when it stops and saves."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from healmpi.engine.stop_conditions import Limits

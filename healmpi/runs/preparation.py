@@ -1,7 +1,5 @@
 """Loads and checks everything that a run needs, on all ranks, before any of them starts."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

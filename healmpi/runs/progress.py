@@ -4,8 +4,6 @@ Under mpirun, stderr is never a terminal, and Open MPI forwards only complete li
 would be visible only at the end.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import sys

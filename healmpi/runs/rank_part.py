@@ -1,7 +1,5 @@
 """The part of a rank: what a prepared run writes into it before its cycles and after them."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The extra output of a real-time run: journals, deferred evaluations, and ranks that have died."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Callable, Mapping, Sequence

@@ -3,8 +3,6 @@
 The file formats are those of engine/checkpoints/checkpoint.py.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import math

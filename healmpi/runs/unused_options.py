@@ -4,8 +4,6 @@ What a rule uses shows in a rehearsal with a small stand-in for the model. It en
 rule has used all options in question, which is usually in the first round.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import fields, replace
 from types import SimpleNamespace

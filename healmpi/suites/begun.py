@@ -3,8 +3,6 @@
 It keeps the defaults with which it began. A run that a correction concerns is set aside and repeated.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import time

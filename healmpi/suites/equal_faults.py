@@ -1,7 +1,5 @@
 """Refuses a suite whose runs have the same seconds, but would get a fault at different ones."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

@@ -8,8 +8,6 @@ Progress and notes go to the first rank as messages. It reads them after each of
 from the end of its last run until all ranks are idle.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """The progress bar of a suite."""
 
-from __future__ import annotations
-
 import math
 import sys
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ messages, and keeps the fast paths of a single process. Then they spread each re
 all ranks. `_is_spread` decides which way a run goes; its results have the same bits in both.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import secrets

@@ -1,7 +1,5 @@
 """Runs the trials of a suite's tuning and stores the best values, before the suite's experiments."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """The axes of a suite, and what their values are called if `--set` overrides their options."""
 
-from __future__ import annotations
-
 import copy
 import re
 import zlib

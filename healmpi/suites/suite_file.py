@@ -39,8 +39,6 @@ otherwise. The other values are "auto" and "never".
 The tables `tuning` and `tuned` are described in tuning_file.py.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fnmatch
 import functools

@@ -1,7 +1,5 @@
 """What is known about the tuning of one experiment: its choice, and whether that still holds."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Sequence

@@ -33,8 +33,6 @@ hold out 20 % of the training samples, and `data.split_seed` is 0 in trials and 
 one seed's validation samples could be another's test samples.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Collection, Iterable, Mapping, Sequence

@@ -3,8 +3,6 @@
 The defaults are described in tuning_file.py.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass

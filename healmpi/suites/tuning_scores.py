@@ -1,7 +1,5 @@
 """The scores of a tuning's trials: how they are kept beside the trials, and shown as tables."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass

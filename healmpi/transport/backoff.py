@@ -3,8 +3,6 @@
 If ranks share cores, a rank that polled all the time would take the core from those that work.
 """
 
-from __future__ import annotations
-
 import os
 import time
 

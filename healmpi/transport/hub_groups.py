@@ -4,8 +4,6 @@ A `Backend` moves the data: see local.py and mpi/hub_groups.py. Each clock decid
 hub_groups.py when a group is complete, and when it is abandoned.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Such a member's address is NAME@PLACE. This module stands alone, so that protoco
 ZeroMQ.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from typing import NamedTuple

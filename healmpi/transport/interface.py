@@ -9,8 +9,6 @@ Each clock has its transports in its folder of clocks/. The fault boundary (faul
 wraps any of them, so that nodes can crash.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Collection, Iterable, Sequence, Set
 from dataclasses import dataclass, field

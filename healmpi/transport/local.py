@@ -1,7 +1,5 @@
 """What transports in one process share: it hosts all nodes, and needs no MPI."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -8,8 +8,6 @@ All ranks call `allgather` in the same order. After a failure the ranks stop wha
 meet in `settle`. It restarts the numbering of the calls, so messages of earlier calls are ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A message may be handed over in parts, so that a large vector need not be copied behind its head."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

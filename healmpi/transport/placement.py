@@ -4,8 +4,6 @@ Usually ranks host blocks of consecutive ids; `run.placement` can give them the 
 `data.local` a rank hosts the nodes whose files it has found: any nodes, or none.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Sequence
 from dataclasses import dataclass

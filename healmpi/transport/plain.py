@@ -5,8 +5,6 @@ the classes that are marked with `state.record`: the length of a JSON text, that
 bytes of the arrays.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import math

@@ -10,8 +10,6 @@ would block the others. If the deadline of a member comes just before the last v
 abandons an average that the others receive. Without common ticks this cannot be excluded.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

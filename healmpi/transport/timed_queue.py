@@ -1,7 +1,5 @@
 """Messages that are due at different times, as in simulated and real time."""
 
-from __future__ import annotations
-
 from collections.abc import Set
 from heapq import heappop, heappush
 from typing import Any

@@ -19,8 +19,6 @@ as messages of their own (mpi/steps.py:LargeVectors); a buffer can hold several 
 such vectors.
 """
 
-from __future__ import annotations
-
 import functools
 import struct
 from collections.abc import Iterable

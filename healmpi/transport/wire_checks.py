@@ -5,8 +5,6 @@ have checksums, yet some links still corrupt data. An error is reported and make
 The message is not sent again, since that would hide how often this happens.
 """
 
-from __future__ import annotations
-
 import functools
 import struct
 import zlib

@@ -18,8 +18,6 @@ All but those two run the real member and loop in simulated time, with a shrunk 
 steps between two averages of a fragment.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import random

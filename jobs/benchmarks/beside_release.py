@@ -14,8 +14,6 @@ Both versions use this Python and its packages, and take turns in going first.
   their ranges show how well the class repeats.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

@@ -17,8 +17,6 @@ same: decentralizepy's D-PSGD has Metropolis-Hastings weights, and healmpi's fix
 ones.
 """
 
-from __future__ import annotations
-
 import json
 import pkgutil
 import sys

@@ -11,8 +11,6 @@ has the mean difference and its 95 % interval (Student's t). Needs healmpi_analy
 (docs/analysis.md).
 """
 
-from __future__ import annotations
-
 import sys
 from collections import defaultdict
 from pathlib import Path

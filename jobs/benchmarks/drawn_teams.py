@@ -11,8 +11,6 @@ time, for 200 steps of its fastest machine. Both baselines have the same rate an
 no link holds them up. It needs scipy, and uses no network.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import logging

@@ -23,8 +23,6 @@ the settings of gain_parts/settings.py; peers keep their defaults. One process a
 too. With --usual-rate, all have the same rate.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib.util
 import sys

@@ -10,8 +10,6 @@ that detection, MPI and Python need.
 Give each rank an idle core. Otherwise the runs are INVALID, and their times only a rough guide.
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import sys

@@ -14,8 +14,6 @@ later after a kill. And real models arrive one by one, so some miss the hub's `r
 simulated partition loses messages, whereas TCP delivers them afterwards.
 """
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 import sys

@@ -8,8 +8,6 @@ alternate. The result is steps per second of processor time in the fastest round
 the ratios of all rounds.
 """
 
-from __future__ import annotations
-
 import time
 import warnings
 from collections.abc import Callable

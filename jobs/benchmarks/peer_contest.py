@@ -11,8 +11,6 @@ Each run writes a JSON file, and is skipped if that exists. A simulated second o
 half a second on one core. docs/generators/contest_table.py reads the files.
 """
 
-from __future__ import annotations
-
 import fnmatch
 import gc
 import json

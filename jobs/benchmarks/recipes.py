@@ -19,8 +19,6 @@ the code has changed. To measure another version of healmpi, put it on PYTHONPAT
 with user namespaces, `ip` and scipy, and for `lora` transformers and peft. It takes at least 15 minutes.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import os

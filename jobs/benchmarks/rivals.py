@@ -20,8 +20,6 @@ The rate comes from the difference of the last two times. They are processor sec
 and all its children, so the waiting of decentralizepy's processes is free.
 """
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import functools

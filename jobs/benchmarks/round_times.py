@@ -12,8 +12,6 @@ A seed takes four minutes, and needs two idle cores. Results that exist are kept
 the packages of `bash jobs/setup.sh test`: the hosts are those of testbed/hosts.py.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 import time

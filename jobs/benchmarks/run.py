@@ -16,8 +16,6 @@ Each group of measurements is a file in jobs/benchmarks/costs, whose head says h
 - estimates: the memory that is expected of unlike runs, compared with their peaks.
 """
 
-from __future__ import annotations
-
 import torch
 from costs import codecs, device, estimates, floor, messaging, scoring
 from costs.command_line import Parser

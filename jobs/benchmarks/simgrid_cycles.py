@@ -12,8 +12,6 @@ crashes, and spends most of its time agreeing on its members, so a plain MPI_All
 Take the predictions for the all-reduce as lower bounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import re

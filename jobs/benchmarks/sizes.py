@@ -21,8 +21,6 @@ that. Further memory is the peak of a process above its bare model, from joining
 To measure another version, put its checkout into PYTHONPATH.
 """
 
-from __future__ import annotations
-
 import argparse
 import gc
 import importlib

@@ -22,8 +22,6 @@ rates on a further seed. torchft notices a death after 0.3 s, and gives newcomer
 A kill closes connections at once.
 """
 
-from __future__ import annotations
-
 import argparse
 import functools
 import importlib

@@ -6,8 +6,6 @@ PAGE.html is self-contained. It has the verdict of each file, ratios between var
 figures and all numbers. The folder PAGE next to it has the figures and numbers as files.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

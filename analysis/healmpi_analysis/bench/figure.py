@@ -4,8 +4,6 @@ For one file, colours are variants. For several files, colours are files, and ea
 own panel.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

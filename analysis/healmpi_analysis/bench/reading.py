@@ -5,8 +5,6 @@ percentiles, interval and bound are stored in seconds. They are converted to the
 proportionally if it is a time, and inversely if it is a rate.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

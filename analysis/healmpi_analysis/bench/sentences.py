@@ -1,7 +1,5 @@
 """Say what no table of a benchmark shows: the machine, and the ratios between variants and files."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import pandas as pd

@@ -4,8 +4,6 @@ Only a win has a colour, that of the winner. A tie is grey, and an undecided rac
 or tie that fails Holm's correction for all races stays white. A cell is a unit square.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import textwrap

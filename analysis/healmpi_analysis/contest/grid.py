@@ -5,8 +5,6 @@ partition, have no rate that is the same for all algorithms. Their races are on 
 task has no random crashes or churn.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ For each factor, it shows the share of its races in which an algorithm needs at 
 of the fastest time. A race in which one of its seeds misses the target takes infinitely long.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 

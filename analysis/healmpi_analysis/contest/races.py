@@ -5,8 +5,6 @@ machines and the faults. Every other option, such as the period, the learning ra
 cycles, belongs to the algorithm and may differ within a race.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass

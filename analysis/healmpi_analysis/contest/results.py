@@ -4,8 +4,6 @@ The *subject* is the algorithm that a report is about, and all others are its op
 A run that does not reach the target is censored: its length is a lower bound of its time.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The results of a contest in words: a summary, and tables of races, entries and duels."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import textwrap

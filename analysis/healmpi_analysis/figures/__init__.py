@@ -7,8 +7,6 @@ configuration. Then the user's configuration is applied as far as possible, for 
 draw their own figures.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib.util
 import logging

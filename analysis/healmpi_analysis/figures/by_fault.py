@@ -4,8 +4,6 @@ All panels have the same axes. In figures that are aligned at a fault, x = 0 is 
 before it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 import numpy as np

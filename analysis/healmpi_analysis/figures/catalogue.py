@@ -5,8 +5,6 @@ nodes, such as the overlay graph, show the first seed of a limited number of gro
 preferring groups whose hubs were hit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterator, Sequence
 
 from healmpi_analysis.figures import by_fault, learning, network, privacy, time, traffic

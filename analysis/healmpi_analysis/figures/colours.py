@@ -4,8 +4,6 @@ Differences are distances in CIELAB with a logarithmic chroma, as in DIN99: vivi
 alike than their plain distance says.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ It fits one or two columns of a paper. Lines differ in their dashes and markers 
 read in grey, and the legend has its own room above the panels.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A line is the mean over seeds, and its band the 95 % interval of that mean (seed
 The central baseline with the same data, model and seeds is a dashed line.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any
 

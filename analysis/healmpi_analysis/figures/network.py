@@ -3,8 +3,6 @@
 Graphs and measures exist only for cycles whose views were recorded.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterator, Sequence
 from typing import Any

@@ -6,8 +6,6 @@ and high. Marks without a legend entry, such as those of faults, have an empty s
 lines across the panel have no x.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import io
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """The final score over the epsilon that was spent, with a panel for each unit and observer."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Any

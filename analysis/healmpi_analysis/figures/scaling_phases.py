@@ -1,7 +1,5 @@
 """Strong and weak scaling as bars that split a cycle into training, messages and waiting."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

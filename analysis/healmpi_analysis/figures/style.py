@@ -9,8 +9,6 @@ user's own algorithm is black and solid. Variants of an algorithm have its colou
 and other dashes. If all groups use one algorithm, its variants get different colours.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import textwrap

@@ -1,7 +1,5 @@
 """Figures of time: per rank and phase, and in simulated time."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

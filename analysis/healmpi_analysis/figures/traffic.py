@@ -4,8 +4,6 @@ Averaging among hubs is not sent as messages. It is counted as the equivalent po
 messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import numpy as np

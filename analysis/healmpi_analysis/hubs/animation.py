@@ -4,8 +4,6 @@ The size is bounded: beyond MOST_NODES, MOST_FRAMES and MOST_LINKS, a sample is 
 say so. A frame has links only if the file records the views of its cycle, or if they never change.
 """
 
-from __future__ import annotations
-
 import base64
 from typing import Any, NamedTuple
 

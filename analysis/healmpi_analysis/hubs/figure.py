@@ -3,8 +3,6 @@
 In long runs, several cycles share a column. A node that was a hub in any of them is shown as a hub.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ One run is visible, and a list chooses another. Without JavaScript all runs are 
 pictures but no players.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from pathlib import Path

@@ -5,8 +5,6 @@ have *settled* when their number is the intended one and the next cycle has the 
 recovery.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

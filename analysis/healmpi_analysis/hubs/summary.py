@@ -1,7 +1,5 @@
 """The healing of a few runs as a picture and in plain lines, without a report."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable
 from dataclasses import dataclass

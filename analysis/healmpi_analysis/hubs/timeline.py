@@ -4,8 +4,6 @@ A hub is a live node that considers itself a hub or server at the end of a cycle
 blocks of cycles, so that no complete table of nodes and cycles is in memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -7,8 +7,6 @@ In each setting, the subject is compared with every other algorithm. If several 
 the subject, as the variants of HEAL do, each further one is compared with those that do not.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass

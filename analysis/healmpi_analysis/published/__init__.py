@@ -9,8 +9,6 @@ published.toml contains the published numbers and selects the runs that are comp
 published-comments.md has the explanations.
 """
 
-from __future__ import annotations
-
 import textwrap
 import tomllib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The published claims, each with an effect, its interval, and a verdict by a fixed rule."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

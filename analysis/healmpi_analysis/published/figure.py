@@ -4,8 +4,6 @@ It shows the models that nodes held, as the publications do.
 The name of each line is at its end. The background is white, so it is readable on dark pages.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import pandas as pd

@@ -1,7 +1,5 @@
 """Select the results files that belong to published experiments, and extract their numbers."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from healmpi_analysis import metrics

@@ -3,8 +3,6 @@
 Here a hub is a node that is in the view of every live node, regardless of its own local view.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Sequence
 
 import numpy as np

@@ -4,8 +4,6 @@ Each is a row of runs.csv, which is stored next to the pages, so that the pages 
 extended without the results files.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 from collections.abc import Collection, Sequence

@@ -4,8 +4,6 @@
 section in Markdown, or '' if there are no runs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

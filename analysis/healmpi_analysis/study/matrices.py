@@ -1,7 +1,5 @@
 """Tables with a row for each algorithm and a column for each setting."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

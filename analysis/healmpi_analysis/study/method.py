@@ -1,7 +1,5 @@
 """A paragraph for a paper on how the runs of a task were made. All facts come from their files."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Sequence
 

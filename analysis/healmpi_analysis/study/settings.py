@@ -4,8 +4,6 @@ A *setting* is what an algorithm cannot choose: task, faults, nodes, network and
 *subject* is the algorithm that is compared with all others.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 

@@ -4,8 +4,6 @@ The best mean alone decides nothing: seeds differ. So the best algorithm is comp
 by their paired difference, and its lead is *clear* if it is better than all of them.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -10,8 +10,6 @@ member fails only after a long timeout. So the coordinator first sends such node
 A single lost message would make a whole group fail, so each is sent several times.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple

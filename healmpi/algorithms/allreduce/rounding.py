@@ -15,8 +15,6 @@ A group whose members have different models averages in float32, so a codec save
 or slow nodes.
 """
 
-from __future__ import annotations
-
 import functools
 import zlib
 from typing import NamedTuple

@@ -31,8 +31,6 @@ The results count that each member sends and receives 2 (m - 1) / m models. A cr
 coordinator costs at most one round. During a partition each side forms its own group.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

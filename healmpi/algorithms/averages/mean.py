@@ -1,7 +1,5 @@
 """The weighted mean, which the publications of all shipped algorithms use."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import ClassVar
 

@@ -4,8 +4,6 @@ The base classes are in robust_base.py. The subclasses of `Centred` start from t
 the node that averages, so only peers can use them.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ They ignore weights, because a weight is what its sender claims. The bits of a r
 on the number of ranks nor on slices. The rules are in robust.py, with their sources.
 """
 
-from __future__ import annotations
-
 import math
 import zlib
 from collections.abc import Callable, Iterable, Sequence

@@ -5,8 +5,6 @@ next group begins when all others are ready, except those that train for longer 
 Their models count in the group after it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple

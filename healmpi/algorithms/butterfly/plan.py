@@ -1,7 +1,5 @@
 """Who averages which slice. Each member derives the same plan from the group and the links."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Sequence

@@ -10,8 +10,6 @@ With 4 or 2 bits they are differences: see reference.py.
 A member asks again for a slice that is overdue (timing.py). Attacks alter a slice as if it were an update.
 """
 
-from __future__ import annotations
-
 import bisect
 from collections.abc import Sequence
 

@@ -8,8 +8,6 @@ Members tell the coordinator a *mark* of that model, and the group learns who ha
 - Other slices have the values, with 8 bits. After such means all members have the same model again.
 """
 
-from __future__ import annotations
-
 import zlib
 
 import numpy as np

@@ -16,8 +16,6 @@ the results is one step from the mean.
 newcomers included.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar

@@ -5,8 +5,6 @@ After a few tries it does without, and in lockstep at once. Each try costs a rou
 hurts most where rounds are short and latencies long.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ lengths raise ValueError. No scale is subnormal, so `torch.set_flush_denormal` a
 unpacked only where a value, a change or their sum is below 1.2e-38.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import math

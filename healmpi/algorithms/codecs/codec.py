@@ -13,8 +13,6 @@ would round the weights beside it to zero, and a rounded change could make a var
 For the same reason the named vectors of a message are packed one by one.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable, Sequence
 from typing import Any

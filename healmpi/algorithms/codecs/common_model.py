@@ -37,8 +37,6 @@ traffic of `diloco` to 1/35, but that of `heal-diloco` only to a quarter. A rule
 `message_vectors` cannot use `topk`.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar

@@ -8,8 +8,6 @@ Rounding is biased and coarse, so a caller that sends differences adds each erro
 A whole model has no later one to take its error, so it is rounded up or down at random.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite

@@ -8,8 +8,6 @@ Each block is finished while it is in the first-level cache, by loops without br
 vectorizes. numba widens integers to 64 bits; each `int32` lets a vector hold twice as many.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numba

@@ -13,8 +13,6 @@ down: with 8 bits and a small learning rate, accuracy was halved. The noise is a
 checksum of some of the numbers decides where in the table a vector's noise begins.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The forms in which common_model.py sends changes: only the largest ones, or all with few bits."""
 
-from __future__ import annotations
-
 from typing import Protocol
 
 import numpy as np

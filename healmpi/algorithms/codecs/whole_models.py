@@ -1,7 +1,5 @@
 """The codecs that pack each model by itself, so that nodes need no common one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
 

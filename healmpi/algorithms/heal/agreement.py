@@ -39,8 +39,6 @@ may be behind. A late message counts as lost. Nobody waits for a hub that the ov
 A hub continues with its own average if it finds no other hub, or after `group_attempts` attempts.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Sequence
 from enum import Enum, auto

@@ -20,8 +20,6 @@ In simulated and real time an answer can be late or lost. The client then does t
 - `keeps_answers` too: it keeps even that answer, and uses it if no newer one comes in time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 

@@ -7,8 +7,6 @@ what has arrived by its deadline, so after a message loss hubs can have differen
 after a hub has finished collecting models: 0 send, 1 average.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import ClassVar
 

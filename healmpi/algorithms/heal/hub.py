@@ -20,8 +20,6 @@ With `weighting = 'samples'` a model counts with all samples of its node, even i
 used fewer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """The interface for averaging among hubs. agreement.py and exchange.py implement it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import ClassVar
 

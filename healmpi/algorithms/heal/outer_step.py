@@ -8,8 +8,6 @@ This equals one step with the common average, for `adam` and `yogi` approximatel
 averaged without a step. A new hub without a global model passes on the plain average.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """Notes on what a client or hub has averaged, for the audit and the ledger. No round reads them."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol

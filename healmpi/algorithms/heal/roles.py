@@ -1,7 +1,5 @@
 """What HEAL's client and hub share: the hub's answer, the phases of a round, and the node's rule."""
 
-from __future__ import annotations
-
 import weakref
 from enum import Enum, auto
 from typing import ClassVar

@@ -9,8 +9,6 @@ The overlay decides which nodes are hubs. In ticks after the start of the round:
     last        average the answers; if there are none, keep the local model
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 

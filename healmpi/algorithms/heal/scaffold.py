@@ -7,8 +7,6 @@ keeps that client's last c_i. Each group of hubs has its own c. c_i is computed 
 update, which needs plain SGD; weight decay is allowed. Buffers are never corrected.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The options of HEAL's rule, and which of them go together."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """The points at which SCAFFOLD and outer optimizers change HEAL's round."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import numpy as np

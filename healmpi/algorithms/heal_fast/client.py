@@ -4,8 +4,6 @@ Slices are cut from the *dealt* model, whose values are dealt out like cards. So
 of each layer, and a model that lacks the latest version of some slices lies between two versions.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from typing import Any

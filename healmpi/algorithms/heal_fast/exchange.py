@@ -7,8 +7,6 @@
 The rule decides when to train and to send.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 from typing import ClassVar, cast

@@ -8,8 +8,6 @@ A new hub first *settles*: clients tell it their versions, and it fetches a newe
 So does a hub that others have taken for dead.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar, NamedTuple
 
 import numpy as np

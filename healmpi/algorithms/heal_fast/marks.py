@@ -13,8 +13,6 @@ Both lists are in a Rice code. Numbers differ by less than the cycles of the run
 a client takes two bits if all keep pace, and one more whenever their mean lag doubles.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections import defaultdict

@@ -9,8 +9,6 @@ by eta / (1 - mu) times itself, however the passes are cut.
 The next `coast` follows from the move. So every node derives it, and can take over any slice.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -6,8 +6,6 @@ bits. A checksum of the result tells the client whether it has. If not, it asks 
 The payload of a move is a packed slice (slice_codec.py), and then the checksum.
 """
 
-from __future__ import annotations
-
 import zlib
 
 import numpy as np

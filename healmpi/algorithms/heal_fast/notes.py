@@ -1,7 +1,5 @@
 """The messages between clients and hubs, and what their numbers and ids mean."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import struct

@@ -17,8 +17,6 @@ With a codec, the error of rounding a slice is added to the next one. A slice th
 is rounded again, so each loss adds the noise of one rounding, which has no bias.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A value for each place of a model, which is the same in long stretches."""
 
-from __future__ import annotations
-
 import bisect
 from typing import Any
 

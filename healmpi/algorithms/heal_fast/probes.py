@@ -6,8 +6,6 @@ a small message that waits for nothing. A peer reports how much later the piece 
 Downlink: the shortest time between the arrivals of two pieces or slices.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

@@ -9,8 +9,6 @@ roster has few of the hubs and slices that the node waits for, it sends again at
 that restarts within a few rounds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar

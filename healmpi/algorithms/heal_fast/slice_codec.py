@@ -7,8 +7,6 @@ A packed slice has the differences in a format of codecs/packing.py or codecs/fe
 buffers as float32. Without error feedback a slice has at least 8 bits; its length tells which.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite

@@ -1,7 +1,5 @@
 """The benchmarks. In each file, `cases(setting)` returns the cases; BENCHMARKS describes them."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 from collections.abc import Sequence

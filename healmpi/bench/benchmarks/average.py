@@ -4,8 +4,6 @@ healmpi's average has the same bits on any number of ranks. MPI_Allreduce may ad
 here it computes only the sum.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 It measures healmpi's hub groups (transport/mpi/hub_groups.py), which use MPI_Comm_create_group.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -5,8 +5,6 @@ and one model with checksums (results.wire_checks). Each received model gets its
 run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

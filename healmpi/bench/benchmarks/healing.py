@@ -6,8 +6,6 @@ on. The time until a death is noticed depends on timeouts and is not included;
 jobs/benchmarks/healing.py measures it by killing ranks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 They measure the same as osu_latency, osu_bw and osu_bibw.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar
 

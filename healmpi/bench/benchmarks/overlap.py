@@ -10,8 +10,6 @@ perceptron. Most MPI libraries transfer large messages only during MPI calls. Th
 The amount of training depends only on the size of the model, so that two runs can be compared.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 import numpy as np

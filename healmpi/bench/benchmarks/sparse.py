@@ -7,8 +7,6 @@
   ranks exchange the numbers of sent messages.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any

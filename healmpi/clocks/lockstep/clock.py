@@ -1,7 +1,5 @@
 """The clock of lockstep: a tick is one superstep, which all ranks end together."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from healmpi.node.pace import LOCKSTEP

@@ -7,8 +7,6 @@ models, traffic and the number of ticks are the same. `LockstepDriver._has_direc
 when this applies.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 

@@ -7,8 +7,6 @@ next tick together with the other ranks.
 Simulated time also uses this driver, for cycles in which nothing takes time.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The host of one rank in lockstep."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from healmpi.clocks.lockstep.driver import LockstepDriver

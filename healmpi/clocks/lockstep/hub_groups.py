@@ -22,8 +22,6 @@ notice of another rank is missing.
 A `Backend` moves the data: see transport/hub_groups.py.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A tick is a step in which each rank sends its messages and receives all that wer
 (transport/mpi/steps.py).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import Any
 

@@ -4,8 +4,6 @@ It is the reference for the transport over MPI (mpi.py): the same configuration 
 same bits in both.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from healmpi.algorithms.averaging import Average

@@ -1,7 +1,5 @@
 """Measures, before a run in real time, how long training and messages take on this rank."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import time

@@ -4,8 +4,6 @@
 mpi.py adds a faster way for large vectors over MPI.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The clock of real time: a tick is a microsecond of the wall clock."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections import Counter

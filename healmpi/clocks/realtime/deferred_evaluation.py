@@ -4,8 +4,6 @@ Evaluation would delay the nodes, so models are kept and evaluated in a pause or
 model is replaced, never changed in place, so keeping it costs only memory.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A cycle in real time: nodes get their events as they come, and trainings are done in between."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 
 from healmpi.clocks.realtime.journal import Code, Journal

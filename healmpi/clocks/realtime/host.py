@@ -14,8 +14,6 @@ end of the run. With `--hosts`, a rank that wakes up after it was counted as dea
 code 1. A rank that is only busy does not count as dead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ The moment of an unplanned death is not known. So `noticed_ms` and `healed_ms` c
 last message, which is up to 0.1 s earlier.
 """
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Mapping
 from dataclasses import dataclass, field

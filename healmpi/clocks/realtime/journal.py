@@ -11,8 +11,6 @@ The file consists of int64 numbers in chunks. Each event is
 A length of 0 marks the end, and NEXT the end of a chunk.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import json

@@ -4,8 +4,6 @@ A large vector follows its message as an MPI message of its own (transport/mpi/s
 of a rank are delivered in the order in which they were sent, so later ones wait for such a vector.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import math
 import time

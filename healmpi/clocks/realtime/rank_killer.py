@@ -1,7 +1,5 @@
 """Crashes that are real: with `faults.real`, the rank of a crashed node is killed."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Callable, Sequence

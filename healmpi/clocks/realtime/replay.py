@@ -6,8 +6,6 @@ averages are computed anew, so if all models match bit by bit, every average of 
 `healmpi replay` uses this.
 """
 
-from __future__ import annotations
-
 import operator
 import zlib
 from collections import defaultdict, deque

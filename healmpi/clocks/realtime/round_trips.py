@@ -6,8 +6,6 @@ wait behind the messages of nodes, and are answered between two training steps, 
 nodes.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 import struct

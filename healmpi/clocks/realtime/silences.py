@@ -1,7 +1,5 @@
 """Tells a silence of another rank from a time in which this rank did not listen."""
 
-from __future__ import annotations
-
 from healmpi.clocks.realtime.incidents import Observations
 
 

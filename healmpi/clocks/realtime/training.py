@@ -4,8 +4,6 @@ Training is done one optimizer step at a time, whenever no message waits and no 
 A training takes as long as it takes, and at least as long as in simulated time.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Collection, Sequence

@@ -6,8 +6,6 @@ between two steps. A `Carrier` exchanges messages with other ranks (carrier.py).
 emulated, the sender computes when a message is due, and the receiving rank keeps it until then.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Set
 from typing import Any

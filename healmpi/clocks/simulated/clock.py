@@ -4,8 +4,6 @@ A rank may process all events before T + lookahead, where T is the earliest even
 nothing that another rank sends from T on can arrive sooner.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

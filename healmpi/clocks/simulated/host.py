@@ -1,7 +1,5 @@
 """The host of one rank in simulated time."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, cast
 

@@ -13,8 +13,6 @@ A collective is started only when all members have entered, so every rank takes 
 member fails before the exchange has ended, the group is abandoned too.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field

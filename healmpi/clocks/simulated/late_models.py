@@ -8,8 +8,6 @@ A checkpoint lacks them, too. If its run is resumed with so many more cycles tha
 the run starts again (runs/run_one.py).
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from healmpi.messages import Message

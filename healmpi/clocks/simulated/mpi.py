@@ -8,8 +8,6 @@ others, so ranks host whole regions where possible. `/ranks/windows` counts how 
 and `/ranks/jobs_taken_on` the trainings that they took over meanwhile (idle_ranks.py).
 """
 
-from __future__ import annotations
-
 from healmpi.algorithms.averaging import Average
 from healmpi.clocks.simulated.clock import SimulatedClock
 from healmpi.clocks.simulated.hub_groups import GroupEntry

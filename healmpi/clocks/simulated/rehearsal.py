@@ -9,8 +9,6 @@ round, not its largest message. So the pieces of a model count together, and wha
 link still arrives in time. results/custom_rule.py tells if the run sends more than its rehearsal.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import math

@@ -5,8 +5,6 @@ result is due. The result of a training does not depend on when it is computed o
 of the batch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
 

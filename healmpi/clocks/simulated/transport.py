@@ -6,8 +6,6 @@ Queues are unbounded up to a wait of 19 hours, and a newer model does not replac
 them. If nothing takes time, the models are those of lockstep, bit for bit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Set
 from typing import Any
 

@@ -3,8 +3,6 @@
 If custom code or the samples decide, a condition counts as met, so that a note is never wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -4,8 +4,6 @@ tests/algorithms/test_no_hidden_handicap.py requires all others to learn nearly 
 their codec, and as without lost messages.
 """
 
-from __future__ import annotations
-
 from healmpi.algorithms.codecs.codec import INT2, TOPK
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.config.configuration import Config

@@ -1,7 +1,5 @@
 """Finds the entries of a fault plan that change nothing, whatever the seed is."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple

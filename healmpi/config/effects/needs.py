@@ -5,8 +5,6 @@ derived. `STATED` has all other options, and further conditions of the declared 
 topologies, rules and privacy come from protocol/needs.py.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping
 from typing import Any

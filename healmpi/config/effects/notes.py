@@ -3,8 +3,6 @@
 An option counts as set if it differs from its default, or from what `run.algorithm` makes it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from healmpi.config.configuration import Config

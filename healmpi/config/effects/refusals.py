@@ -3,8 +3,6 @@
 A suite gets notes instead, since its algorithms share their options.
 """
 
-from __future__ import annotations
-
 from healmpi.config.catalogue import PARTITIONS
 from healmpi.config.configuration import Config
 from healmpi.config.effects.idle_faults import Length, why_idle

@@ -1,7 +1,5 @@
 """A whole run, as conditions see it."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

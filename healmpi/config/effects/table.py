@@ -1,7 +1,5 @@
 """A table of the conditions of options: how it is written, and which ones a run does not meet."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, fields

@@ -10,8 +10,6 @@ Shipped classes are collected from the files that declare them:
 A custom class is named as "module:Name".
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Iterator, Mapping

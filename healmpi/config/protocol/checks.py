@@ -4,8 +4,6 @@ A run makes the same checks, between those of its other sections. `plain_rate` i
 if each step is known to be exactly -rate * gradient, and otherwise None.
 """
 
-from __future__ import annotations
-
 from healmpi.algorithms.gradient_tracking import GradientTracking
 from healmpi.algorithms.heal.settings import BY_MODELS, BY_SAMPLES
 from healmpi.config.effects.conditions import ProtocolRun

@@ -1,7 +1,5 @@
 """Resolves the protocol: by itself for a Peer, and as the first step of a run's configuration."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path

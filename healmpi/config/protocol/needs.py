@@ -1,7 +1,5 @@
 """The conditions under which the options of topologies, rules and privacy have an effect."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

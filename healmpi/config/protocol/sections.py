@@ -4,8 +4,6 @@ Those of the algorithm consist of the general options below and of those that to
 averages declare (catalogue.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, ClassVar

@@ -1,7 +1,5 @@
 """Resolves the topology and the learning rule, which together are the algorithm."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any

@@ -1,7 +1,5 @@
 """Resolves the averaging rules: the general one, that of hubs and that of clients."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Refuses options that do not fit together, after each section has been resolved."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 from types import SimpleNamespace

@@ -3,8 +3,6 @@
 The objects are created, but no samples or weights are loaded.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -3,8 +3,6 @@
 All decisions follow from what was gathered, so all ranks raise the same UsageError in the same step.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import platform
 from collections.abc import Callable, Mapping, Sequence

@@ -4,8 +4,6 @@ Only a training's result has noise. So the samples must reach messages in no oth
 scaling, and not through their number.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 

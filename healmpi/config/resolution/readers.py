@@ -1,7 +1,5 @@
 """Picks the data set that `data.dataset = "auto"` stands for."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from healmpi.config.catalogue import DATASETS

@@ -1,7 +1,5 @@
 """The steps of resolving a configuration, in their order."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any

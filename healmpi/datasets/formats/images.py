@@ -1,7 +1,5 @@
 """Data sets of images that have one class each: folders of classes, and CIFAR."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """The data sets of the LEAF benchmark (Caldas et al. 2018), in which users own the samples."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar

@@ -1,7 +1,5 @@
 """MNIST and Fashion-MNIST: four files in MNIST's format, and the digits shipped with healmpi."""
 
-from __future__ import annotations
-
 import importlib.resources
 from dataclasses import dataclass
 from functools import cache, partial

@@ -1,7 +1,5 @@
 """The options of tables and arrays. Their readers need them, and so does the configuration."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from typing import Any, ClassVar
 

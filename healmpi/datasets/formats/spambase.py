@@ -1,7 +1,5 @@
 """UCI Spambase, e-mails as word frequencies, shipped with healmpi (data/README.md)."""
 
-from __future__ import annotations
-
 import gzip
 import importlib.resources
 from dataclasses import dataclass

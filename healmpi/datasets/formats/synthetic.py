@@ -1,7 +1,5 @@
 """Random samples around a centre for each class. The data set can have any size."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """Data sets for language models: Shakespeare's plays, a user's texts, and files of tokens."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path

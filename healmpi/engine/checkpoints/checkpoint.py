@@ -13,8 +13,6 @@ under way.
 VERSION is that of the format. Earlier formats, from OLDEST on, are converted by migrations/.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import math

@@ -12,8 +12,6 @@ Wall times then mix both jobs. A run in real time keeps its period, so fewer ran
 for it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple

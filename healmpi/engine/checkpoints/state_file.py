@@ -11,8 +11,6 @@ has bytes. Reading creates only numbers, strings, containers and arrays; it neve
 file.
 """
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import json

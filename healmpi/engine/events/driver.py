@@ -5,8 +5,6 @@ the run is a period of fixed length. At its end the host evaluates models and wr
 nodes continue what they have begun.
 """
 
-from __future__ import annotations
-
 import time
 from abc import abstractmethod
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The schedule of a rank's nodes: their cycles, their deadlines and the ends of their trainings."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterable, Sequence
 from heapq import heappop, heappush

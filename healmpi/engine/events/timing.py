@@ -1,7 +1,5 @@
 """What a clock knows if its tick is a microsecond."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 

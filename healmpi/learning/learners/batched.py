@@ -9,8 +9,6 @@ Nodes with the same number of batches are trained together, as many at a time as
 processor's cache. A node with fewer samples in a batch gets rows of zeros as padding.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import time

@@ -5,8 +5,6 @@ from their input to their output. So the network itself stays as it is. Only las
 which elements dropout drops.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from typing import Any
 

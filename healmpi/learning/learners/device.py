@@ -5,8 +5,6 @@ code checks, packs and averages them on the host. GPUs and CPUs differ in the la
 are identical only among runs on the same kind of device.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import weakref

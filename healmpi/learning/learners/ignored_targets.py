@@ -3,8 +3,6 @@
 A task never sees these positions, so any task leaves them out. Means are over the other positions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

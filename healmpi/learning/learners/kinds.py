@@ -3,8 +3,6 @@
 This module does not import torch, which takes seconds.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 

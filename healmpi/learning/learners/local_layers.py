@@ -11,8 +11,6 @@ Local values survive checkpoints, and a node's restart from its state. Newcomers
 train, have the initial ones. Such a hub has no model that anybody would use, so it is not scored.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Mapping, Sequence
 from typing import Any

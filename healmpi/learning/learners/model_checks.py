@@ -10,8 +10,6 @@ give the loss of a new one. That finds state wherever it is, if it has an effect
 takes effect later, such as a counter that ends a warm-up, is found only in the network's attributes.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Optimizers, whose state is kept for each node. They do not load torch's compiler."""
 
-from __future__ import annotations
-
 import inspect
 import itertools
 import math

@@ -3,8 +3,6 @@
 This module does not import torch, which takes seconds.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 

@@ -17,8 +17,6 @@ Shapes for k models:
   softmax runs over neurons
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Callable, Iterator, Sequence

@@ -4,8 +4,6 @@ It is the serial learner with other batches and another gradient. What follows i
 the optimizer, reads no samples and so keeps the guarantee.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterator
 from operator import itemgetter
 from typing import Any

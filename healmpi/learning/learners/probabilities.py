@@ -5,8 +5,6 @@ logarithm, or of its BCELoss. The network itself stays as it is. Where no conver
 right, the user is told.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ The rule may ask for the gradient of the step's batch at several models. Only th
 passes counts for the loss, and for statistics such as those of BatchNorm.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

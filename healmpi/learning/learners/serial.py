@@ -12,8 +12,6 @@ batch of an evaluation, for dropout and custom networks. Afterwards they are res
 networks are checked first (model_checks.py).
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import time

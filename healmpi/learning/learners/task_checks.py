@@ -1,7 +1,5 @@
 """Checks before a run that a task and a network work together."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

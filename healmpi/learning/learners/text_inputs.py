@@ -4,8 +4,6 @@ Learners move samples as one array. So the extras that a network takes are stack
 tokens, [samples, 1 + extras, positions], and a hook of the network passes them on by name.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence
 from dataclasses import replace

@@ -16,8 +16,6 @@ sizes. A half-empty chunk costs as much as a full one. `augment`, a task's own o
 BERT and its relatives on padded texts are refused before the run.
 """
 
-from __future__ import annotations
-
 import collections
 import itertools
 import random

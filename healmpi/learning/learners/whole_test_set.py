@@ -4,8 +4,6 @@ If they do not fit into memory, or cannot be joined, it gets batches. A trial mu
 returns means over samples.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 Four of its results are tested against Google's dp-accounting, and agree within 0.5 %.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib.util
 import warnings

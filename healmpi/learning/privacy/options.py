@@ -1,7 +1,5 @@
 """The options of the section `privacy`. This module imports neither torch nor Opacus."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """The random numbers on which privacy rests: the noise, and the choice of batches."""
 
-from __future__ import annotations
-
 import zlib
 
 import numpy as np

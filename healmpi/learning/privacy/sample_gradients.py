@@ -5,8 +5,6 @@ axis, and that weights are used only by calling their layer. Otherwise they are 
 trial.py compares them with autograd.
 """
 
-from __future__ import annotations
-
 import contextlib
 import traceback
 import warnings

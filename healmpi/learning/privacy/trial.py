@@ -4,8 +4,6 @@ A sample passes the network twice: in its batch, and in a batch of its copies wh
 loss counts. Both must give the same gradient, and it must be the one that autograd computes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Callable, Iterator

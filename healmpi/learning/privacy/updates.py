@@ -1,7 +1,5 @@
 """Hides all samples of a node: its update is clipped and gets noise (McMahan et al. 2018)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 
 import numpy as np

@@ -8,8 +8,6 @@ In arrays of ids, -1 means no node. Tables by node have one more row than there 
 the index -1 selects a dummy row.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -5,8 +5,6 @@ Source: M. A. Legheraba's PhD thesis, chapter 4, and "LIFT: Byzantine Resilient 
 hubs without a message. The old hubs become ordinary nodes and can become hubs again.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator, Sequence
 

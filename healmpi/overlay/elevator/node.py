@@ -18,8 +18,6 @@ are broken at random, or if `backward_age` is below 3. If nodes forget silent pe
 and half of all nodes crash, every second run lacks a hub for ever.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, fields

@@ -17,8 +17,6 @@ only the hubs: `backward_contacts = 'view'`. If all nodes know each other, each 
 most often, because a neighbour's id is missing from that neighbour's answer: see `counts_itself`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain

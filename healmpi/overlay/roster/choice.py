@@ -1,7 +1,5 @@
 """Chooses hubs by their capacity, and gives each a share of the model that fits it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

@@ -4,8 +4,6 @@ Where another node would claim the lead, it takes a claim that is worse than any
 to its view in each cycle, and so is told whom they follow.
 """
 
-from __future__ import annotations
-
 from healmpi.messages import Message, to_each
 from healmpi.overlay.roster.leader import UNREACHABLE
 from healmpi.overlay.roster.node import CLAIM, GOSSIP, Claim, RosterNode, claimant

@@ -1,7 +1,5 @@
 """The work of the leader: it learns from their pulses which nodes live, and names the hubs."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from typing import Any, NamedTuple

@@ -11,8 +11,6 @@ These steps are not bound to the beginning of a cycle, and no training waits for
 therefore calls them, with its own messages and deadlines (algorithms/heal_fast/exchange.py).
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from typing import Any, ClassVar

@@ -4,8 +4,6 @@ The view is ordered by when its nodes were last heard, and a new id pushes out t
 is forgotten until another id takes its place, so silence alone cannot empty a view.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from healmpi.state import Configured

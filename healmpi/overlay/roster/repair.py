@@ -1,7 +1,5 @@
 """Changes few slices of a roster. While hubs keep dying, new slices for all would cost each round."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

@@ -1,7 +1,5 @@
 """The topology `roster` and its options."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import ClassVar
 

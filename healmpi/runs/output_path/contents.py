@@ -1,7 +1,5 @@
 """Reads what lies at an output path. Nothing is changed, and a damaged file is no error yet."""
 
-from __future__ import annotations
-
 import contextlib
 import fnmatch
 import os

@@ -1,7 +1,5 @@
 """Finds out which ranks see the same output folder, and copies files between those that do not."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

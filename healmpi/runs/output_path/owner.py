@@ -13,8 +13,6 @@ With `data.local`, hosts may have folders of their own. The first rank that sees
 and clears it, and its parts go to rank 0 at the end.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator, Mapping

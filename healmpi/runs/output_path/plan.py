@@ -1,7 +1,5 @@
 """Decides what a run does with the contents of its output path. No file is touched here."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 

@@ -5,8 +5,6 @@ has begun the round before, and before any rank ends this round. That bounds the
 sides, whatever the delays of the network.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -6,8 +6,6 @@ kernel. Times are microseconds since the start of the run.
 `otherData.clock_error_us` bounds the error between the ranks' clocks. Perfetto 52 reads these files.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import json

@@ -1,7 +1,5 @@
 """What `--trace` and `--trace-cycles` ask for, and whether it is possible."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

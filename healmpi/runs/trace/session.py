@@ -1,7 +1,5 @@
 """Takes all ranks through a traced run: align the clocks, record, and join the pieces."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

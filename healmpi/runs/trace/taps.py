@@ -5,8 +5,6 @@ run knows nothing of traces, and a run without one executes nothing for them. So
 are private; tests/runs/test_trace.py fails if one is renamed or no longer called.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from time import perf_counter_ns

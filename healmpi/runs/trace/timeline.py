@@ -9,8 +9,6 @@ the clock separately, so they can count a preemption for another phase. Steps th
 computes without messages have no arrows.
 """
 
-from __future__ import annotations
-
 import bisect
 import json
 from collections.abc import Iterable, Sequence

@@ -4,8 +4,6 @@ All ranks call these functions together. Each begins with a reduction, in which 
 sleeps, and raises StepTimeout if a rank does not come. So the blocking calls after it end.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -8,8 +8,6 @@ The all-reduce is timed before the cycles, and the bare calls after them. A run 
 has one rank, has no bare figures.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections import defaultdict

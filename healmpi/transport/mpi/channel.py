@@ -4,8 +4,6 @@ If MPI supports it (Open MPI with ULFM), ranks can be killed. MPI reports a deat
 communicator, to the next receive from any source.
 """
 
-from __future__ import annotations
-
 import pickle
 import time
 from collections.abc import Callable, Iterable

@@ -8,8 +8,6 @@ earliest proposed tick.
 A rank makes one send for each of its messages and one allreduce of 8 bytes, on any number of ranks.
 """
 
-from __future__ import annotations
-
 import contextlib
 from array import array
 from typing import Any

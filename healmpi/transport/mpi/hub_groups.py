@@ -19,8 +19,6 @@ A communicator with an unfinished collective must never be freed (Open MPI crash
 communicator is kept with its buffers and freed when its last request has completed.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import time

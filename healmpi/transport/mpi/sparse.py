@@ -3,8 +3,6 @@
 An exchange ends by a consensus (consensus.py), so a rank pays for its own messages and one allreduce.
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

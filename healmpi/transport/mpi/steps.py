@@ -21,8 +21,6 @@ and with short functions a tick takes a tenth longer. Sending a vector in two ha
 direction, but takes up to twice as long when models travel both ways.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

@@ -10,8 +10,6 @@ would otherwise take the core from ranks that train.
 The functions of this module implement transport/interface.py:Job for MPI.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import socket

@@ -4,8 +4,6 @@ The model has 1.2 million parameters. The fastest of 50 turns of each round coun
 time. In a run, a model is packed once for all its receivers, and each rank unpacks it once.
 """
 
-from __future__ import annotations
-
 import time
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The arguments of a script. A bad one is refused with a sentence and the exit code 2."""
 
-from __future__ import annotations
-
 import argparse
 import shutil
 from typing import Any

@@ -1,7 +1,5 @@
 """What several measurements share: options, runs under mpirun, and the form of a result."""
 
-from __future__ import annotations
-
 import os
 import platform
 import statistics

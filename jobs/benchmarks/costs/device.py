@@ -5,8 +5,6 @@ counts the models that 'vmap' uploads per training, and on a GPU its peak memory
 is the slower learner, so 'auto' never chooses it.
 """
 
-from __future__ import annotations
-
 import gc
 import statistics
 from collections.abc import Sequence

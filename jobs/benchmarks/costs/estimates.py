@@ -5,8 +5,6 @@ without building the model, and the run itself after that. The peaks hardly vary
 made once.
 """
 
-from __future__ import annotations
-
 import re
 import subprocess
 import sys

@@ -6,8 +6,6 @@ trainings per second in the fastest cycle of each round, since other users of a 
 slow it down.
 """
 
-from __future__ import annotations
-
 from .common import MODELS, markdown, spread
 from .in_process import TorchLoop, host_rate, prepared_run
 

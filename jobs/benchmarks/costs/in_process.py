@@ -1,7 +1,5 @@
 """Trainings per second in this process: of healmpi, and of a plain torch loop."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@
 If .venv-mpich exists, also under MPICH.
 """
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import sys

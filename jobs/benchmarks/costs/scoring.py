@@ -8,8 +8,6 @@ if all models have the same CRC-32. The times include the SHA-256 by which equal
 and scored once.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import statistics

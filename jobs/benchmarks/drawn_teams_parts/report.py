@@ -1,7 +1,5 @@
 """What each drawn team has reached beside its baselines, and the tables of that."""
 
-from __future__ import annotations
-
 import itertools
 import math
 import statistics

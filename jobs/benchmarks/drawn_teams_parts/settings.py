@@ -1,7 +1,5 @@
 """Draws a team from a seed. Times are steps of its fastest machine."""
 
-from __future__ import annotations
-
 import math
 import random
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Four small models with their data, and the best learning rates of one process."""
 
-from __future__ import annotations
-
 import collections
 import copy
 import functools

@@ -1,7 +1,5 @@
 """Trains a drawn team with the real member and loop, in simulated time."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """The training that a team and its two baselines have in common, and those baselines."""
 
-from __future__ import annotations
-
 import collections
 import math
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Compares the methods on each link. A point is there once all its runs are in the results."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Draws the share of ideal DDP's gain over the bandwidth."""
 
-from __future__ import annotations
-
 from gain_parts.comparisons import NAMES, Point
 from gain_parts.settings import values_of
 from learners.runs import DDP, DILOCO, PEER, POWERSGD, WAITING_PEER

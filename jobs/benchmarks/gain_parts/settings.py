@@ -1,7 +1,5 @@
 """What DDP needs of a link, and the settings that each rival may try on a part of that."""
 
-from __future__ import annotations
-
 import functools
 import math
 from dataclasses import replace

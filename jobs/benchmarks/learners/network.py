@@ -3,8 +3,6 @@
 The processes share loopback, or each has a namespace of its own with a slow link to a switch.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

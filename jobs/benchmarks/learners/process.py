@@ -1,7 +1,5 @@
 """One process of a team: the same model, batches, optimizer and schedule for all methods."""
 
-from __future__ import annotations
-
 import math
 import random
 import time

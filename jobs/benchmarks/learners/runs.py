@@ -1,7 +1,5 @@
 """What defines a run, what it yields, and the file that keeps both."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import asdict, dataclass

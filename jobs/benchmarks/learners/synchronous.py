@@ -1,7 +1,5 @@
 """The methods in which all processes make the same steps: DDP, PowerSGD and streaming DiLoCo."""
 
-from __future__ import annotations
-
 import os
 from datetime import timedelta
 

@@ -3,8 +3,6 @@
 A lookup notes the runs that it lacks. So the same code says which runs are missing, and makes the rows.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from dataclasses import dataclass, replace

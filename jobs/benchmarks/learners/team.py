@@ -1,7 +1,5 @@
 """Carries out runs. Each has a process of its own, which makes its network and supervises its team."""
 
-from __future__ import annotations
-
 import gc
 import importlib
 import math

@@ -1,7 +1,5 @@
 """torchft's coordinator and manager. The port is fixed, since each team has a network of its own."""
 
-from __future__ import annotations
-
 import contextlib
 import signal
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A wider and deeper transformer for the text of the demo. Each layer has 257,000 parameters."""
 
-from __future__ import annotations
-
 import torch
 from torch import nn
 

@@ -1,7 +1,5 @@
 """The models. They are small, so that many processes can share a core."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Callable
 from typing import NamedTuple

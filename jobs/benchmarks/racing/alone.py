@@ -1,7 +1,5 @@
 """Finds the learning rate of a user's script: the highest at which one process is stable."""
 
-from __future__ import annotations
-
 import dataclasses
 import statistics
 from collections.abc import Iterable, Mapping, Sequence

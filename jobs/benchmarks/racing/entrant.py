@@ -1,7 +1,5 @@
 """What a choice in peers.toml means for a user's loop and its Peer."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from healmpi.config.configuration import Config

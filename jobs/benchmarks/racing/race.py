@@ -1,7 +1,5 @@
 """Runs peers in one race, and scores them as a run is scored."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A *node* is a place in the race, with its data, link and speed. A peer's number 
 a run, a newcomer of churn adds the number of nodes to that of its predecessor.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Sequence
 from typing import Any

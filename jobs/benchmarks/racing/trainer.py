@@ -1,7 +1,5 @@
 """The loop that a user would write for the task of a race."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from racing.entrant import Entrant

@@ -1,7 +1,5 @@
 """Searches the best entrant for a field, by the rules of `healmpi suite --tune`."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 

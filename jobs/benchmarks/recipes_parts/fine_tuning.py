@@ -1,7 +1,5 @@
 """The recipe with the Hugging Face Trainer: LoRA on a pretrained language model."""
 
-from __future__ import annotations
-
 import copy
 import gzip
 from importlib import resources

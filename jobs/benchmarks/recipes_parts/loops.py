@@ -1,7 +1,5 @@
 """The recipes that have their own loop."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import math

@@ -1,7 +1,5 @@
 """Muon (Jordan et al. 2024), as scripts write it by hand: none of its keys is one of Adam's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 import torch

@@ -1,7 +1,5 @@
 """Runs a script in the processes of one run, on the loopback of a network namespace of its own."""
 
-from __future__ import annotations
-
 import functools
 import math
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """What a script needs to run as one process, as ideal DDP, or as one peer of a team."""
 
-from __future__ import annotations
-
 import time
 from multiprocessing.synchronize import Barrier
 from pathlib import Path

@@ -1,7 +1,5 @@
 """FedAvg in BlazeFL, with its serial trainer. Its pools run the same loop, with more around it."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import io

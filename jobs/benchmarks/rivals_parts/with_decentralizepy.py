@@ -3,8 +3,6 @@
 They unpickle whatever arrives, so they get a network of their own, with only loopback.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import logging

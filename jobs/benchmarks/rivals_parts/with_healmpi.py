@@ -1,7 +1,5 @@
 """FedAvg in healmpi, as a user runs it. All options that do not define the work are defaults."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

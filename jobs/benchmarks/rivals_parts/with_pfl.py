@@ -3,8 +3,6 @@
 `use_torch_compile` would compile nothing: training calls `loss`, which bypasses the compiled wrapper.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import functools

@@ -1,7 +1,5 @@
 """The five workloads of FedAvg. In a cycle, each node passes over its shard in three steps."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any

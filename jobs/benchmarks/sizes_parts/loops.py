@@ -1,7 +1,5 @@
 """What the processes of a trial run: loops around a Peer, and gloo's all-reduce as a baseline."""
 
-from __future__ import annotations
-
 import ctypes
 import math
 import time

@@ -1,7 +1,5 @@
 """The tensors of GPT-2 (Radford et al., 2019), scaled to a number of parameters."""
 
-from __future__ import annotations
-
 import math
 import zlib
 

@@ -1,7 +1,5 @@
 """The trials for one size of the model, and the cells of the table that follow from them."""
 
-from __future__ import annotations
-
 import statistics
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Runs a function in each process of a team, in a network of its own, and collects the figures."""
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

@@ -1,7 +1,5 @@
 """What a machine runs, with each of the methods. It runs that until it is killed."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from datetime import timedelta

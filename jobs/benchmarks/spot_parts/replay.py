@@ -1,7 +1,5 @@
 """A run: starts and kills machines as the trace says, and tests the model."""
 
-from __future__ import annotations
-
 import math
 import sys
 import time

@@ -1,7 +1,5 @@
 """What all methods have in common: the model, its batches, the schedule and the pace of steps."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ Each machine takes the lowest free slot. A smaller fleet has some of the slots, 
 their lifetimes, and those that were lost together still are.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import re

@@ -10,8 +10,6 @@ nothing is left behind. This needs root and iproute2; `delay` also needs Debian'
 vde-switch and vde-wirefilter, and `drop_inbound` needs nftables.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

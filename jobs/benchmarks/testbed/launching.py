@@ -5,8 +5,6 @@ torch (fork_server.py), which saves 2 s each. `run_command`, `healmpi` and `heal
 and wait for the end.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import functools

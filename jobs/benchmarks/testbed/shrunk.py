@@ -1,7 +1,5 @@
 """A simulated team whose small model stands for a large one, and counts of what it does."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple

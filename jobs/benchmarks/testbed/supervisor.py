@@ -3,8 +3,6 @@
 A fork saves a process its imports, and lets it share memory and namespaces with the others.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import math

@@ -5,8 +5,6 @@ its own, and the hubs begin with the plain mean of these. The outer momentum, th
 roster stay. The round that was under way is dropped: its messages arrive, and have no effect.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

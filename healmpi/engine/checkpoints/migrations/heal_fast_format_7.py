@@ -4,8 +4,6 @@ Answers that were under way count as lost. So do changes with buffers, which lac
 Their clients send them again.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from healmpi.algorithms.heal_fast import notes

@@ -1,7 +1,5 @@
 """Converts the state of a host from an earlier format, in one step for each format."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Converts the index of a checkpoint from an earlier format."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

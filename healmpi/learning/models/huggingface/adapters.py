@@ -4,8 +4,6 @@ LoRA (Hu et al. 2021) adds the product of two small matrices to the weights of s
 trains only these matrices.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from typing import Any

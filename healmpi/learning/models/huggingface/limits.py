@@ -3,8 +3,6 @@
 Families state their limits in different ways, or not at all. So the network also reads a sample.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """What a Hugging Face network knows and must be told about the pad token."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 from typing import Any

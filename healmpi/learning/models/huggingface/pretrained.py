@@ -4,8 +4,6 @@ Transformers gives random values to every weight that it cannot load, and only l
 weight is an error, unless it belongs to a new head. No code is fetched, or taken from the folder.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re
