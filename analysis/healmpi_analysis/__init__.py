@@ -29,7 +29,7 @@ Modules, from a file to a page:
     compare, identical_runs, export, published/, bench/             the other commands of cli.py
 """
 
-__version__ = "0.6.0"  # the same as the version of healmpi
+__version__ = "0.7.0"  # the same as the version of healmpi
 
 _HOMES = {
     "AnalysisError": "errors", "load": "loading", "frame": "loading", "runs": "loading", "nodes": "loading", "read_record": "records",

@@ -21,7 +21,7 @@ def commit(package: Path = PACKAGE) -> str:
 
 
 def with_commit(version: str) -> str:
-    """The version as `--version` shows it: '0.6.0 (commit 0123456789ab)', or the number alone."""
+    """The version as `--version` shows it: '0.7.0 (commit 0123456789ab)', or the number alone."""
     found = commit()
     return f"{version} (commit {found[:12]})" if found else version
 

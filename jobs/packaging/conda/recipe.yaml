@@ -4,7 +4,7 @@
 # healmpi-report also needs the packages that environment.yml lists for the analysis.
 package:
   name: healmpi
-  version: "0.6.0"
+  version: "0.7.0"
 
 source:
   path: ../../..
