@@ -622,6 +622,7 @@ def test_a_damaged_file_does_not_count_as_a_finished_run(copy, capsys):
 
 def test_tables_with_missing_nodes_are_written_completely(tmp_path, monkeypatch):
     monkeypatch.setattr(merged_file, "LARGE_BYTES", 100)
+    monkeypatch.setattr(merged_file, "_blanks", {})  # earlier tests have left the usual layout
     out = execute(SMALL, tmp_path / "out.h5")
     with h5py.File(out) as file:
         assert file["models/parameters"].chunks[0] == 1, "the dead node has a chunk of its own"
