@@ -26,10 +26,10 @@ class Block(nn.Module):
         self.conv2, self.bn2 = convolution(outside, outside), norm(outside)
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
-        out = self.bn2(self.conv2(self.bn1(self.conv1(x)).relu_()))
+        out = self.bn2(self.conv2(torch.relu(self.bn1(self.conv1(x)))))
         if self.added:
             x = nn.functional.pad(x[:, :, ::2, ::2], (0, 0, 0, 0, self.added // 2, self.added // 2))
-        return out.add_(x).relu_()
+        return torch.relu(out + x)
 
 
 class MeanOfPixels(nn.Module):
