@@ -15,8 +15,8 @@ averages, or with `rule.before`, it needs the whole models, and can be checked o
 of processor and version of numpy.
 
 No proof covers the choice of inputs: any model is a correct average of itself, so a hub may use only
-that of an accomplice, or its own if it trains. Outside lockstep, a hub can also sign different cycles
-for different clients.
+that of an accomplice, or its own if it trains. Outside lockstep, a hub can also use its own model of an
+earlier cycle, and sign different cycles for different clients.
 """
 
 import io
@@ -76,7 +76,7 @@ def has_false_inputs(run: Run, record: Record, sources: Sequence[Record]) -> boo
     if not nodes or nodes != sorted(set(nodes)):
         return True
     if record.step == AVERAGED and (
-        (record.node in nodes and not run.hubs_train)
+        (_has_own_model_of_round(record, sources) and not run.hubs_train)
         or record.weight != min(sum(one.weight for one in record.inputs), run.largest_weight)
     ):
         return True
@@ -94,6 +94,11 @@ def has_false_inputs(run: Run, record: Record, sources: Sequence[Record]) -> boo
         ):
             return True
     return False
+
+
+def _has_own_model_of_round(record: Record, sources: Sequence[Record]) -> bool:
+    """One of an earlier round is allowed: a client that becomes a hub may have sent it to itself."""
+    return any(one.node == record.node and one.cycle >= record.cycle for one in sources)
 
 
 def _recomputed(run: Run, record: Record, vectors: Sequence[np.ndarray]) -> np.ndarray:

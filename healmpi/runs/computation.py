@@ -197,6 +197,10 @@ def _elects_hubs(run: Prepared, learner: Learner) -> bool:
     return run.clock.pace.hubs_change and not run.clock.pace.in_step
 
 
+def _checks_elected_hubs(run: Prepared, learner: Learner) -> bool:
+    return run.config.chosen.has_ledger and _elects_hubs(run, learner)
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -228,6 +232,7 @@ CORRECTIONS = (
     Correction(10, "hubs with untrained local layers are not scored", _has_untrained_layers),
     Correction(10, "the default period and timeouts fit the rule's traffic", _has_new_period),
     Correction(10, "nobody waits for a hub that the overlay has replaced", _elects_hubs),
+    Correction(11, "a new hub may average the model that it sent itself", _checks_elected_hubs),
 )
 """Changes of how data are read are in datasets/corrections.py."""
 

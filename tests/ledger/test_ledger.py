@@ -791,3 +791,24 @@ def test_only_force_replaces_the_ledger_of_another_run(honest, tmp_path, capsys)
         assert code == 2 and "has the ledger of another run" in text
     assert command(capsys, *run, "--force")[0] == 0 and complaints(tmp_path / "a.h5") == []
     assert (copy / "notes.txt").exists() and not (copy / "node-00011.car").exists()
+
+
+def test_a_client_that_becomes_a_hub_while_it_trains_is_not_proven_false(tmp_path):
+    """Node 3 sends its model to itself, and averages it in the next round. Node 1 is Byzantine."""
+    faults = (
+        "faults.plan=[{kind='byzantine', behaviour='poison', cycle=2, last_cycle=7, hubs='one'},"
+        " {kind='crash', cycle=3, best_connected=3, point='after_promise'}]"
+    )
+    options = [
+        *("data.dataset=synthetic", "data.samples=60", "data.features=3", "model.name=logistic"),
+        *("run.nodes=6", "run.cycles=8", "run.seed=55499", "run.warmup_cycles=1", faults),
+        *("data.partition=dirichlet", "topology.view_size=5", "elevator.hub_count=2"),
+        *("rule.fanout=2", "rule.group_attempts=1", "rule.delta_ticks=2", "rule.participation=0.5"),
+        *("rule.weighting=samples", "rule.control_variates=true", "learner.optimizer=sgd"),
+        *("clock.kind=simulated", "clock.patience=0.5", "compute.profile=phones"),
+        *("compute.availability=markov", "compute.on_s=5", "compute.off_s=1"),
+        *("ledger.kind=log", "ledger.check_rate=0.3"),
+    ]
+    out = execute(options, tmp_path / "out.h5")
+    assert byzantine(out) == {1}
+    assert complaints(out) == []
