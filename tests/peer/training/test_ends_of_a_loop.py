@@ -99,7 +99,7 @@ def test_a_failed_peer_submits_nothing(peer, caplog):
 def test_an_interrupted_load_spoils_the_model_unless_a_rank_has_died(peer, has_lost_rank):
     steps = after_two_steps(peer, has_lost_rank=lambda: has_lost_rank)
     peer.offer(0, [])
-    with pytest.raises(ValueError, match="differ in length"):
+    with pytest.raises(ValueError, match="expected a vector of length 2"):
         steps.step(1)
     steps.break_off()
     assert peer.submitted() == (TRAINED if has_lost_rank else [])
