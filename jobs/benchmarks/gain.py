@@ -1,7 +1,7 @@
 """Measures which share of ideal DDP's gain over one process four workers reach, by bandwidth.
 
     pip install torchft==0.2.0 opentelemetry-sdk==1.39.1
-    python jobs/benchmarks/gain.py bandwidth --picture docs/gain.png
+    python jobs/benchmarks/gain.py bandwidth --usual-rate
 
 Peers, DDP, DDP with torch's PowerSGD hook, and torchft's streaming DiLoCo if it is installed, train
 for an equal time. The transformer has half a million parameters.
