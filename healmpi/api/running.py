@@ -17,7 +17,7 @@ from healmpi.engine import stop_conditions
 from healmpi.engine.stop_conditions import Limits
 from healmpi.job import process
 from healmpi.job.ranks import Ranks
-from healmpi.runs import unused_options
+from healmpi.runs import idle_tables, unused_options
 from healmpi.runs.options import Options
 from healmpi.settings import UsageError
 from healmpi.suites.suite_file import Suite, with_local_files
@@ -60,6 +60,8 @@ def resolved(given: Config, ranks: Ranks, out: OutputPath | None, run_options: O
         # A run that has begun with such options can be completed.
         if resumed is None or not resumed.folder.has_begun():
             unused_options.check_all(config)
+        if resumed is None:
+            idle_tables.check(config)
         if run_options.limits.keep and config.clock.kind == REALTIME:
             why = "because its ranks never pause together to save their state"
             allowed = f"not possible with clock.kind = {REALTIME!r}, {why}"

@@ -140,7 +140,11 @@ def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> i
 
 def _list(suite: suites.Suite, options: argparse.Namespace) -> int:
     from healmpi.cli.final_lines import listing
+    from healmpi.runs import idle_tables
 
+    # A suite that has begun may read its tables otherwise.
+    if options.out is None or not options.out.exists():
+        idle_tables.check_all(experiment.config for experiment in suite.experiments)
     for text in suite.notes():
         process.note(text)
     print(listing(suite, options.out, options.verify, options.force))

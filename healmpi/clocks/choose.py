@@ -36,16 +36,10 @@ from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP, REALTIME
 from healmpi.engine import budget
 from healmpi.engine.host import Host
+from healmpi.faults import absences
 from healmpi.network import profiles
 from healmpi.network.links import Links
-from healmpi.network.machines import (
-    ALWAYS,
-    MARKOV,
-    Absences,
-    Machines,
-    drawn_absences,
-    traced_absences,
-)
+from healmpi.network.machines import ALWAYS, MARKOV, Absences, Machines, drawn_absences
 from healmpi.overlay.static import Graph
 from healmpi.transport.clock import TICKS_IN_S, Clock
 from healmpi.transport.interface import Job, Transport
@@ -136,7 +130,8 @@ def _absences(config: Config, period: int) -> Absences | None:
         on, off = (TICKS_IN_S * seconds for seconds in (compute.on_s, compute.off_s))
         length = (budget.last_cycle(config, period) + run.warmup_cycles) * period
         return drawn_absences(on, off, length, run.nodes, run.seed)
-    return traced_absences(config.path_of(compute.availability), run.nodes, TICKS_IN_S)
+    path = config.path_of(compute.availability)
+    return absences.from_table(path, run.nodes, TICKS_IN_S, config.faults.tables)
 
 
 def host_of(clock: Clock) -> Callable[..., Host]:

@@ -334,9 +334,10 @@ class ComputeSection(Section):
     )
     availability: str = option(
         machines.ALWAYS,
-        "When nodes are available: 'always'; 'markov', alternately available and absent; or a csv "
-        "file of absences with the columns node, from and to, in seconds. A node that is absent "
-        "at the start of a cycle skips it and returns with its old state.",
+        "When nodes are available: 'always'; 'markov', alternately available and absent; or a "
+        "table of absences with the columns node, from, and to or duration, in seconds since the "
+        "run began unless it names a unit. A node that is absent at the start of a cycle skips "
+        "it and returns with its old state.",
     )
     on_s: float = option(
         600.0, "'markov': mean time for which a node is available.", above=0.0, high=1e9

@@ -88,6 +88,7 @@ class Host(ABC):
             config.path_of,
             config.faults.churn_rounding,
             end_s(config, boundary.clock.period),
+            config.faults.tables,
         )
         self._injector = FaultInjector(
             plan, Restarts(cycle_s), self.population, boundary, recorder, self._guard

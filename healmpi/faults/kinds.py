@@ -634,6 +634,10 @@ class Byzantine(FaultKind):
         return f" ({event.behaviour})"
 
 
+CHECKED, UNCHECKED = "checked", "unchecked"
+"""How traces and tables of absences are read, see `faults.tables`."""
+
+
 class Trace(FaultKind):
     """Nodes crash and restart as the machines of a recorded trace did."""
 
@@ -644,9 +648,9 @@ class Trace(FaultKind):
     class Event(Lasting):
         file: str = option(
             "",
-            "Trace of failures and repairs: a table with the columns node, start and end, a JSON "
-            "list of events with node_id, event_time and event_type, rows of spot machines that are "
-            "added and removed, or the included 'bamboo-p3'.",
+            "Trace of failures and repairs: a table with the columns node or machine, start, and "
+            "end or duration; a JSON list of events with node_id, event_time and event_type; "
+            "rows of spot machines that are added and removed; or the included 'bamboo-p3'.",
         )
         window: tuple[float, ...] = option(
             (),
@@ -658,7 +662,7 @@ class Trace(FaultKind):
         machines: int = option(
             0,
             "Number of machines that the trace has observed, with those that never failed. 0: "
-            "those that it names.",
+            "those that it names. If it is set, numbers in the column node are machines, not node ids.",
             low=0,
             high=10**9,
         )

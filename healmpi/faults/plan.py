@@ -25,6 +25,7 @@ from healmpi.faults.kinds import (
     ANY,
     ASK,
     AUTO,
+    CHECKED,
     FAULTS,
     NEW,
     NO_END,
@@ -34,6 +35,7 @@ from healmpi.faults.kinds import (
     SHORTEST,
     STATE,
     TRAIN,
+    UNCHECKED,
     Byzantine,
     Churn,
     Common,
@@ -42,7 +44,7 @@ from healmpi.faults.kinds import (
     described,
     target_count,
 )
-from healmpi.faults.outages import Outages, PathOf
+from healmpi.faults.outages import Outages, PathOf, of_entry
 from healmpi.settings import Section, UsageError, assemble, field_names, option, plural
 
 ANY_NUMBER = 2**31
@@ -126,6 +128,16 @@ class GeneralOptions(ShortFields):
         False,
         "A crash kills the rank of the victim with SIGKILL, and with it all nodes of that rank. "
         "Needs real time, and either --hosts or Open MPI's `mpirun --with-ft ulfm`.",
+    )
+    tables: str = option(
+        CHECKED,
+        "How traces and the table in compute.availability are read.",
+        choices=(CHECKED, UNCHECKED),
+        meanings={
+            CHECKED: "by the names of their columns; each node gets a machine of a trace",
+            UNCHECKED: "for stored runs that began so: columns are guessed, units are ignored, "
+            "and nodes beyond the machines of a trace never fail",
+        },
     )
     plan: tuple[FaultEvent, ...] = option(
         (), "Further events: a list of tables, see faults.plan in docs/reference.md."
@@ -338,6 +350,7 @@ class Plan:
     - nodes, path_of: the number of nodes, and where files are; only for traces and bursts
     - rounding: `faults.churn_rounding`
     - end_s: the second since cycle 1 began at which the run ends, if seconds end it
+    - tables: `faults.tables`
     """
 
     def __init__(
@@ -350,11 +363,12 @@ class Plan:
         path_of: PathOf = Path,
         rounding: str = OVERALL,
         end_s: float = math.inf,
+        tables: str = CHECKED,
     ):
         self._events, self._seed, self._spared = tuple(events), seed, spared
         self._cycle_s, self._rounding, self._end_s = cycle_s, rounding, end_s
         self._outages = {
-            index: Outages(event, index, seed, nodes, cycle_s, path_of)
+            index: Outages(event, of_entry(event, index, seed, nodes, path_of, tables), cycle_s)
             for index, event in enumerate(events)
             if event.kind in OUTAGES and not spared
         }

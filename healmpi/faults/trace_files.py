@@ -1,9 +1,9 @@
-"""Reads a trace of failures and repairs: a table of faults or spot machines, or a list of events.
+"""Reads when machines are down: a table of outages or of spot machines, or a list of events.
+
+This is the only reader of traces (outages.py) and of absences (absences.py). It refuses a file whose
+meaning it would have to guess.
 
 Source of the list's format: the fault trace of InfiniteHBD (Shou et al. 2025, arXiv 2502.03885).
-
-In a table, a fault without a start lasts from the first time in the file, and one without an end
-for good. A run does not resume if the file has changed.
 """
 
 import functools
@@ -14,9 +14,10 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from healmpi.faults import spot_machines
+from healmpi.faults import spot_machines, trace_columns
+from healmpi.faults.trace_columns import SECONDS, Column, Columns, Finder
 from healmpi.files.nesting import TooDeep, parse_json
 from healmpi.files.text_tables import dialect, limits, numbers, packed
 
@@ -24,7 +25,7 @@ SHIPPED = {"bamboo-p3": Path(__file__).parents[1] / "data" / "bamboo-p3-trace.cs
 """The included traces by name, see data/README.md."""
 
 LARGEST_MB, MOST_ROWS = 64, 200_000
-"""Limits of a file after decompression. Every rank reads it."""
+"""Limits of a file after decompression, and of the rows of a trace. Every rank reads it."""
 
 LATEST = 1e18
 """Limit of times. A double cannot tell larger ones apart, and their differences could overflow."""
@@ -32,39 +33,53 @@ LATEST = 1e18
 EVENT = ("node_id", "event_time", "event_type")
 STARTS, ENDS = "fault_start", "fault_end"
 
-_COLUMNS = (
-    {"node", "machine", "host", "hostname", "server"},
-    {"start", "begin", "from", "down"},
-    {"end", "until", "to", "up"},
-)
-"""Words of which the name of the column of machines, of starts and of ends contains one."""
+DATE = "date"
+"""The unit of a file with dates."""
 
 _NEVER = numbers.MISSING | numbers.NO_NUMBER | {"never", "inf", "none", "nat"}
 _NO_START = numbers.MISSING | {"none", "nat"}
 _NO_NAME = numbers.MISSING | {"total", "sum"}
-_DATE = "date"
 
 
 class Outage(NamedTuple):
-    """A time in which a machine is down. end: inf if it is never repaired."""
+    """A time in which a machine is down.
+
+    - start: -inf if the machine is down before the file begins
+    - end: inf if it is never repaired
+    """
 
     start: float
     end: float
     machine: str
 
 
-def read(path: Path) -> tuple[Outage, ...]:
-    """Return the outages in a file, by start. Those of one machine do not overlap.
+class Recording(NamedTuple):
+    """The contents of a file.
 
-    Times are the file's numbers; dates become days since the first fault. Raises ValueError with a
-    sentence.
+    - outages: by start; those of one machine do not overlap. Times are in the unit of the starts
+    - first_time: the earliest time that the file gives for an outage
+    - unit: that of the starts; '' if the file names none. With DATE, times are days since the first
+    - names_nodes: whether a machine that is a number stands for the node with this id
+    """
+
+    outages: tuple[Outage, ...]
+    first_time: float = 0.0
+    unit: str = ""
+    names_nodes: bool = True
+
+
+def read(
+    path: Path, find_columns: Finder = trace_columns.by_names, most_rows: int | None = MOST_ROWS
+) -> Recording:
+    """Return the outages in a file, of which there may be none. Raises ValueError with a sentence.
+
+    - most_rows: None if only the size of the file is limited
     """
     try:
         if not path.is_file():
-            why = "it is a folder" if path.is_dir() else "there is no such file"
-            raise ValueError(f"{why}; expected a file or an included trace: {', '.join(SHIPPED)}")
+            raise ValueError("it is a folder" if path.is_dir() else "there is no such file")
         found = path.stat()
-        return _read(path, found.st_ino, found.st_size, found.st_mtime_ns)
+        return _read(path, find_columns, most_rows, found.st_ino, found.st_size, found.st_mtime_ns)
     except dialect.DoubtfulNumbers as error:
         raise ValueError(f"{error}; write one number with more or fewer decimals") from None
     except (dialect.TableError, packed.ArchiveError) as error:
@@ -73,19 +88,39 @@ def read(path: Path) -> tuple[Outage, ...]:
         raise ValueError(f"it cannot be read ({error})") from None
 
 
+def node_id(machine: str) -> int | None:
+    """Return the whole number that the name of a machine is, as in 7 or 7.0e+00; else None."""
+    number = numbers.number_or_nan(machine, "") if re.match(r"\+?\d", machine) else math.nan
+    return int(number) if number.is_integer() else None
+
+
 @functools.lru_cache(maxsize=4)
-def _read(path: Path, *changes: int) -> tuple[Outage, ...]:
+def _read(path: Path, find_columns: Finder, most_rows: int | None, *changes: int) -> Recording:
     """Cached, since each run of a suite needs the file. changes: they change with the file."""
     data = limits.read_within(path, LARGEST_MB)
     begin = data[:200].decode(json.detect_encoding(data), "ignore").lstrip()
-    found = _joined(_of_json(data) if begin.startswith(("[", "{")) else _of_table(path))
-    if not found:
-        raise ValueError("it contains no fault")
-    return found
+    if begin.startswith(("[", "{")):
+        return _of_json(data, most_rows)
+    with dialect.opened(path) as table:
+        return _of_table(_limited(table.lines, most_rows), table.decimal, find_columns)
 
 
-def _joined(faults: Iterable[Outage]) -> tuple[Outage, ...]:
-    """Join the faults of a machine that overlap."""
+def _recording(outages: list[Outage], unit: str, names_nodes: bool = True) -> Recording:
+    """Return the outages of a file, joined and sorted. Dates must be given in seconds."""
+    times = (time for outage in outages for time in (outage.start, outage.end))
+    first = min(filter(math.isfinite, times), default=0.0)
+    if unit == DATE:
+        day = SECONDS["day"]
+        outages = [
+            Outage((start - first) / day, (end - first) / day, machine)
+            for start, end, machine in outages
+        ]
+        first = 0.0
+    return Recording(joined(outages), first, unit, names_nodes)
+
+
+def joined(faults: Iterable[Outage]) -> tuple[Outage, ...]:
+    """Return the faults by start, with those of a machine joined if they overlap."""
     found: list[Outage] = []
     for one in sorted(faults, key=lambda one: (one.machine, one.start)):
         if found and found[-1].machine == one.machine and one.start <= found[-1].end:
@@ -95,17 +130,20 @@ def _joined(faults: Iterable[Outage]) -> tuple[Outage, ...]:
     return tuple(sorted(found))
 
 
-def _rows(rows: Iterable[Any]) -> list[Any]:
-    found = list(itertools.islice(rows, MOST_ROWS + 1))
-    if len(found) > MOST_ROWS:
-        raise ValueError(f"it has more than {MOST_ROWS} rows; keep only the part that you need")
-    return found
+def _limited[Row](rows: Iterable[Row], most_rows: int | None) -> Iterator[Row]:
+    """Return the rows. If there are too many, raises ValueError before any is interpreted."""
+    if most_rows is None:
+        return iter(rows)
+    found = list(itertools.islice(rows, most_rows + 1))
+    if len(found) > most_rows:
+        raise ValueError(f"it has more than {most_rows} rows; keep only the part that you need")
+    return iter(found)
 
 
 # Lists of events.
 
 
-def _of_json(data: bytes) -> list[Outage]:
+def _of_json(data: bytes, most_rows: int | None) -> Recording:
     try:
         events = parse_json(data)
     except TooDeep:
@@ -115,7 +153,7 @@ def _of_json(data: bytes) -> list[Outage]:
     if not isinstance(events, list):
         raise ValueError(f"expected a list of events with {', '.join(EVENT)}")
     rows = []
-    for number, event in enumerate(_rows(events), 1):
+    for number, event in enumerate(_limited(events, most_rows), 1):
         cells = [event.get(name) if isinstance(event, dict) else None for name in EVENT]
         for name, cell in zip(EVENT, cells, strict=True):
             if type(cell) not in (str, int, float):
@@ -124,7 +162,7 @@ def _of_json(data: bytes) -> list[Outage]:
     return _of_events(rows, _Times(""))
 
 
-def _of_events(rows: Iterable[tuple[str, Sequence[str]]], times: _Times) -> list[Outage]:
+def _of_events(rows: Iterable[tuple[str, Sequence[str]]], times: _Times) -> Recording:
     """Pair starts and ends. rows: the place in the file, and the cells of EVENT."""
     events = []
     for place, (machine, time, what) in rows:
@@ -138,61 +176,95 @@ def _of_events(rows: Iterable[tuple[str, Sequence[str]]], times: _Times) -> list
         starts = begun.setdefault(machine, [])
         if ends:
             # Without a start, the fault has begun before the trace.
-            found.append(Outage(starts.pop() if starts else events[0][0], moment, machine))
+            found.append(Outage(starts.pop() if starts else -math.inf, moment, machine))
         else:
             starts.append(moment)
     found += [Outage(one, math.inf, machine) for machine, left in begun.items() for one in left]
-    return times.finished(found)
+    return _recording(found, times.unit)
 
 
 # Tables.
 
 
-def _of_table(path: Path) -> list[Outage]:
-    with dialect.opened(path) as table:
-        lines, times = _rows(table.lines), _Times(table.decimal)
-    if not lines:
-        return []
-    names = [re.findall(r"[^\W\d_]+", cell.casefold()) for cell in lines[0].cells]
+def _of_table(lines: Iterator[dialect.Line], decimal: str, find_columns: Finder) -> Recording:
+    """Return the contents of a table, whose first two lines show its format."""
+    head = list(itertools.islice(lines, 2))
+    if not head:
+        return Recording(())
+    first = head[0]
+    rest = itertools.chain(head[1:], lines)
+    names = [re.findall(r"[^\W\d_]+", cell.casefold()) for cell in first.cells]
     if all(name.split("_") in names for name in EVENT):
         places = [names.index(name.split("_")) for name in EVENT]
-        return _of_events(_cells(lines[1:], places, len(names)), times)
-    if not _names_faults(names) and any(map(_has_action, lines[:2])):
-        return _of_spot_machines(lines, times)
-    places, has_names = _columns(lines[0], names)
-    found = []
-    for place, (machine, begins, ends) in _cells(lines[has_names:], places, len(names)):
-        start = -math.inf if begins.strip().casefold() in _NO_START else times.of(begins, place)
-        end = math.inf if ends.strip().casefold() in _NEVER else times.of(ends, place)
-        if math.isinf(start) and math.isinf(end):
-            raise ValueError(f"{place}: the fault has neither a start nor an end")
+        return _of_events(_cells(rest, places, len(names)), _Times(decimal))
+    try:
+        columns = find_columns(first)
+    except ValueError:
+        if not any(map(_has_action, head)):
+            raise
+        return _of_spot_machines([first, *rest], _Times(decimal))
+    rows = rest if columns.has_header else itertools.chain([first], rest)
+    return _of_outages(rows, columns, decimal)
+
+
+def _of_outages(lines: Iterable[dialect.Line], columns: Columns, decimal: str) -> Recording:
+    """Return the contents of a table with one outage in each row."""
+    times = _Times(decimal)
+    durations = _Times(decimal)
+    positions = columns.machine, columns.start.position, columns.end.position
+    outages = []
+    rows = _cells(trace_columns.without_sessions(lines, columns), positions, columns.width)
+    for place, (machine, start_cell, end_cell) in rows:
+        start = -math.inf
+        if start_cell.strip().casefold() not in _NO_START:
+            start = times.of(start_cell, place)
+
+        if end_cell.strip().casefold() in _NEVER:
+            if math.isinf(start):
+                raise ValueError(f"{place}: the fault has neither a start nor an end")
+            end = math.inf
+        elif columns.has_durations:
+            duration = durations.of(end_cell, place)
+            if math.isinf(start) or duration < 0 or durations.unit == DATE:
+                allowed = "expected a start, and a duration of at least 0"
+                raise ValueError(f"{place}: {allowed}, not {start_cell!r:.40} and {end_cell!r:.40}")
+            end = start + duration * _ratio(columns, times.unit, durations.unit)
+        else:
+            end = times.of(end_cell, place) * _ratio(columns, times.unit, times.unit)
+
         if end < start:
-            raise ValueError(f"{place}: the end {ends!r:.40} is before the start {begins!r:.40}")
-        found.append(Outage(start, end, _machine(machine, place)))
-    # Without a start, the fault has begun before the trace.
-    known = [time for one in found for time in (one.start, one.end) if math.isfinite(time)]
-    first = min(known, default=0.0)
-    return times.finished([one._replace(start=max(one.start, first)) for one in found])
+            why = f"the end {end_cell!r:.40} is before the start {start_cell!r:.40}"
+            raise ValueError(f"{place}: {why}; if it is a duration, call its column duration")
+        name = machine if columns.has_literal_names else _tidied(machine, decimal)
+        outages.append(Outage(start, end, _machine(name, place)))
+    return _recording(outages, _unit(columns.start, times.unit), columns.names_nodes)
 
 
-def _names_faults(names: Sequence[Sequence[str]]) -> bool:
-    """Whether the words of a first line name the columns of a table of faults."""
-    return all(any(map(words.intersection, names)) for words in _COLUMNS)
+def _unit(column: Column, in_cells: str) -> str:
+    """Return the unit of a column, which its name or its cells give. Raises ValueError."""
+    has_both = column.unit and in_cells not in ("", DATE)
+    if has_both and SECONDS[column.unit] != SECONDS.get(in_cells):
+        units = f"{column.unit!r} in its name, but {in_cells!r} in its cells"
+        raise ValueError(f"column {column.position + 1} has the unit {units}")
+    return in_cells or column.unit
 
 
-def _columns(first: dialect.Line, names: Sequence[Sequence[str]]) -> tuple[list[int], bool]:
-    """Return the positions of machine, start and end, and whether the first line has names."""
-    found = [[at for at, name in enumerate(names) if one.intersection(name)] for one in _COLUMNS]
-    if all(len(one) == 1 for one in found) and len({one[0] for one in found}) == len(found):
-        return [one[0] for one in found], True
-    cells = first.cells
-    # Other names are not taken in this order: the third column could be a duration.
-    if len(cells) >= 3 and not "".join(cells[3:]).strip() and re.match(r"\s*[-+.,]?\d", cells[1]):
-        return [0, 1, 2], False
-    raise ValueError(
-        f"it needs the columns node, start and end, once each, but line {first.number} is "
-        f"{', '.join(cells)!r:.80}"
-    )
+def _ratio(columns: Columns, in_starts: str, in_ends: str) -> float:
+    """Return the factor that gives ends or durations the unit of the starts. Raises ValueError.
+
+    - in_starts, in_ends: the units in the cells of these columns
+    """
+    of_starts = _unit(columns.start, in_starts)
+    of_ends = _unit(columns.end, in_ends)
+    if of_starts == of_ends:
+        return 1.0
+    seconds_of_starts = 1.0 if of_starts == DATE else SECONDS.get(of_starts)
+    if seconds_of_starts is None or of_ends not in SECONDS:
+        name = "duration" if columns.has_durations else "end"
+        units = f"that of the starts is {of_starts or 'not given'}, that of the {name}s"
+        allowed = f"name a unit of time in both columns, as in start_s and {name}_s"
+        raise ValueError(f"the units are unclear: {units} {of_ends or 'not given'}; {allowed}")
+    return SECONDS[of_ends] / seconds_of_starts
 
 
 def _cells(
@@ -214,7 +286,7 @@ def _has_action(line: dialect.Line) -> bool:
     return len(line.cells) > 1 and line.cells[1].strip().casefold() in spot_machines.ACTIONS
 
 
-def _of_spot_machines(lines: Sequence[dialect.Line], times: _Times) -> list[Outage]:
+def _of_spot_machines(lines: Sequence[dialect.Line], times: _Times) -> Recording:
     """Return the times in which places have no machine. lines: time, action and name."""
     first = lines[0]
     has_names = not _has_action(first) and not re.match(r"\s*\d", first.cells[0])
@@ -236,10 +308,19 @@ def _of_spot_machines(lines: Sequence[dialect.Line], times: _Times) -> list[Outa
     for place, loss in empty_since.items():
         if loss < math.inf:
             outages.append(Outage(loss, math.inf, place))
-    return times.finished(outages) if outages else []
+    return _recording(outages, times.unit)
 
 
 # Cells.
+
+
+def _tidied(cell: str, decimal: str) -> str:
+    """Return the name of a machine with plain spaces, and without a mark for thousands."""
+    name = " ".join(cell.split())
+    grouped = re.fullmatch(r"([1-9]\d{0,2})([ .,])(\d{3})", name)
+    if grouped and (grouped[2] == " " or decimal not in ("", grouped[2])):
+        return grouped[1] + grouped[3]
+    return name
 
 
 def _machine(cell: str, place: str) -> str:
@@ -252,11 +333,17 @@ def _machine(cell: str, place: str) -> str:
 
 
 class _Times:
-    """Reads the times of a file, which must all have the same unit."""
+    """Reads times whose cells must all have the same unit."""
 
     def __init__(self, decimal: str):
         self._decimal = decimal
         self._unit: str | None = None
+
+    @property
+    def unit(self) -> str:
+        """The unit in the cells so far, in lower case: DATE for dates, '' for bare numbers."""
+        unit = (self._unit or "").casefold()
+        return DATE if unit.startswith(DATE) else unit
 
     def of(self, cell: str, place: str) -> float:
         """Return a number, or a date in seconds. Raises ValueError."""
@@ -265,7 +352,7 @@ class _Times:
             if re.match(r"\s*\d{4}[-/]\d\d[-/]", cell):
                 date = datetime.fromisoformat(cell.strip().replace("/", "-"))
                 found = date.replace(tzinfo=date.tzinfo or UTC).timestamp()
-                unit = f"{_DATE} with a time zone" if date.tzinfo else _DATE
+                unit = f"{DATE} with a time zone" if date.tzinfo else DATE
             else:
                 found = numbers.number(text, self._decimal)
         except ValueError:
@@ -279,13 +366,3 @@ class _Times:
         if unit != self._unit:
             raise ValueError(f"{place}: {cell!r:.40} has another unit than the times before it")
         return found
-
-    def finished(self, found: list[Outage]) -> list[Outage]:
-        """Return the outages with dates as days since the first fault."""
-        if not (self._unit or "").startswith(_DATE):
-            return found
-        first = min(one.start for one in found)
-        return [
-            Outage((start - first) / 86400, (end - first) / 86400, machine)
-            for start, end, machine in found
-        ]

@@ -5,16 +5,12 @@ Source: FedScale (Lai et al. 2022). There a phone takes 5 ms for the forward pas
     the forward pass.
 """
 
-import contextlib
 import math
 from bisect import bisect_right
 from collections.abc import Sequence
-from pathlib import Path
 from typing import NamedTuple
 
 from healmpi import streams
-from healmpi.files.text_tables import dialect, limits, numbers
-from healmpi.settings import UsageError
 
 NONE, STRAGGLERS = "none", "stragglers"
 
@@ -83,9 +79,6 @@ class Machines:
 
 ALWAYS, MARKOV = ABSENCES = ("always", "markov")
 
-LARGEST_MB = 64
-"""Limit of a table of absences. Every rank reads it."""
-
 
 class Absences:
     """When nodes are unavailable.
@@ -100,6 +93,11 @@ class Absences:
     def __call__(self, tick: int) -> list[int]:
         """The nodes that are unavailable at this tick."""
         return [node for node, times in enumerate(self._changes) if bisect_right(times, tick) % 2]
+
+    def spans(self) -> list[tuple[int, int]]:
+        """The ticks at which a node leaves and returns, for each absence that has both."""
+        pairs = (zip(times[::2], times[1::2], strict=False) for times in self._changes)
+        return [(leaves, returns) for own in pairs for leaves, returns in own if leaves < returns]
 
 
 def drawn_absences(
@@ -124,56 +122,3 @@ def drawn_absences(
             times.append(math.ceil(now))
         found.append(times)
     return Absences(found)
-
-
-def traced_absences(path: Path, nodes: int, ticks_in_s: int) -> Absences:
-    """Read absences from a table. A row has a node and the start and end of an absence in seconds.
-
-    The columns are called `node`, `from` and `to`, or are in this order without names. Raises
-    UsageError.
-    """
-    found: list[list[int]] = [[] for _ in range(nodes)]
-    try:
-        with contextlib.suppress(OSError):  # `dialect` says why it cannot be read
-            limits.read_within(path, LARGEST_MB)
-        with dialect.opened(path) as table:
-            first, places = _absence_columns(table)
-            for line in table.lines:
-                if line.number < first:
-                    continue
-                try:
-                    node, begin, end = (table.number(line.cells[at]) for at in places)
-                except (ValueError, IndexError) as error:
-                    why = f"it must have three numbers ({error})"
-                    raise ValueError(f"line {line.number}: {why}") from None
-                times = found[int(node)] if 0 <= node < nodes and node.is_integer() else None
-                earliest = times[-1] if times else 0
-                if times is None or not earliest <= begin * ticks_in_s < end * ticks_in_s < 2**62:
-                    raise ValueError(
-                        f"line {line.number}: the node id must be less than {nodes}, and its "
-                        "absences must be in ascending order without overlaps"
-                    )
-                times += [round(begin * ticks_in_s), round(end * ticks_in_s)]
-    except ValueError as error:
-        allowed = (
-            "expected 'always', 'markov', or a table with the columns `node`, `from` and `to`, "
-            f"times in seconds ({error})"
-        )
-        raise UsageError("compute.availability", str(path), allowed) from None
-    return Absences(found)
-
-
-def _absence_columns(table: dialect.Table) -> tuple[int, list[int]]:
-    """Return the number of the first data line, and the positions of `node`, `from` and `to`.
-
-    Raises ValueError.
-    """
-    if not table.head:
-        return 1, []
-    first, wanted = table.head[0], ("node", "from", "to")
-    names = [cell.strip().casefold() for cell in first.cells]
-    if all(names.count(name) == 1 for name in wanted):
-        return first.number + 1, [names.index(name) for name in wanted]
-    if len(names) != len(wanted):
-        raise ValueError(f"it needs these three columns, but its first line is {', '.join(names)}")
-    return first.number + (0 if numbers.is_number(names[0]) else 1), [0, 1, 2]

@@ -12,26 +12,23 @@ from healmpi.learning import footprint
 from healmpi.learning.footprint import Footprint
 from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.ledger import optional_packages
-from healmpi.network.machines import ABSENCES, traced_absences
 from healmpi.plugins import global_generators
-from healmpi.runs import trackers
+from healmpi.runs import idle_tables, trackers
 from healmpi.settings import UsageError
-from healmpi.transport.clock import TICKS_IN_S
 
 _MOST_BYTES = 2**31
 """Larger weights are not loaded: a dry run is often made on a machine that could not hold them."""
 
 
 def check_files(config: Config) -> None:
-    """Raise UsageError for unusable absences, keys or trackers."""
-    nodes, availability = config.run.nodes, config.compute.availability
-    if availability not in ABSENCES:
-        traced_absences(config.path_of(availability), nodes, TICKS_IN_S)
+    """Raise UsageError for unusable traces, absences, keys or trackers."""
+    idle_tables.check(config)
+    idle_tables.check_seed(config)
     if config.ledger.keys:
         optional_packages.require("ledger", "ledger.keys", config.ledger.keys)
         from healmpi.ledger import records
 
-        for node in range(nodes):
+        for node in range(config.run.nodes):
             records.key_of_file(config.path_of(config.ledger.keys), node)
     trackers.check(config)
 

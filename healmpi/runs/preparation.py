@@ -53,7 +53,7 @@ from healmpi.node import SLICES, Overlay
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
 from healmpi.results import hosting
-from healmpi.runs import dry_run, local_data, memory_need, stored_reading, trackers
+from healmpi.runs import dry_run, idle_tables, local_data, memory_need, stored_reading, trackers
 from healmpi.settings import UsageError
 from healmpi.transport.clock import Clock
 from healmpi.transport.placement import Placement, cyclic, placed
@@ -146,6 +146,7 @@ def prepare(config: Config, ranks: Ranks, sharers: int = 0, keeps_state: bool = 
     begun, _started = _started or time.perf_counter(), None
     allocator.keep_freed_memory()
     with ranks.refuse_together():
+        idle_tables.check(config)
         marks = _marks(config)
         privacy.check_run(config.sections)
     # Another cell of a notebook may have declared these kinds anew.

@@ -46,7 +46,7 @@ from healmpi.results.parts import Part
 from healmpi.results.schema import MEMORY_FORMAT
 from healmpi.results.steady_time import trimmed_mean
 from healmpi.results.writer import PartWriter
-from healmpi.runs import conversion, rank_part, trackers
+from healmpi.runs import conversion, idle_tables, rank_part, trackers
 from healmpi.runs.long_evaluation import noting_long_evaluation
 from healmpi.runs.options import Options
 from healmpi.runs.output_path import contents
@@ -135,6 +135,8 @@ def _check_faults_come(prepared: Prepared) -> None:
     config, period = prepared.config, prepared.clock.period
     length = Length(prepared.last_cycle, period / TICKS_IN_S, budget.end_s(config, period))
     refusals.check_faults(config, length)
+    idle_tables.check(config, period)
+    idle_tables.check_seed(config, period)
 
 
 def execute(

@@ -21,13 +21,13 @@ from healmpi.job import process
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks, Refused, refresh
 from healmpi.machine import signals
-from healmpi.runs import run_one
+from healmpi.runs import idle_tables, run_one
 from healmpi.runs.memory_need import NeedsMoreRanks
 from healmpi.runs.options import Options
 from healmpi.runs.output_path import disks
 from healmpi.runs.output_path.contents import Contents
 from healmpi.runs.output_path.owner import OutputPath
-from healmpi.runs.preparation import prepare
+from healmpi.runs.preparation import Prepared, prepare
 from healmpi.runs.progress import Show
 from healmpi.settings import UsageError
 from healmpi.suites import begun, equal_faults
@@ -126,6 +126,7 @@ def run(
     paths = _paths(suite, folder)
     equal_faults.check(suite.experiments, paths, ranks)
     suite = begun.continued(suite, paths, ranks, verify)
+    ranks.of_first(lambda: idle_tables.check_all(one.config for one in suite.experiments))
     found = ranks.of_first(lambda: _checked_states(suite, folder, paths, force, verify))
     disks.found_at(folder, ranks)
     own = [one for one in suite.experiments if found[one.name] != OTHER]
@@ -358,8 +359,7 @@ class _Runner:
 
         prepared = None
         try:
-            prepared = prepare(experiment.config, self.ranks, self.sharers, limits.keep)
-            prepared = replace(prepared, suite=experiment.about)
+            prepared = self._prepared(experiment, limits)
             run_one.execute(prepared, self.ranks, self.paths[name], watch, options, started)
         except NeedsMoreRanks:
             return Outcome(experiment, is_too_large=True)
@@ -368,6 +368,14 @@ class _Runner:
             is_refused = isinstance(error, Refused) and prepared is None
             return Outcome(experiment, str(error), refused=is_refused)
         return Outcome(experiment, is_checked=True)
+
+    def _prepared(self, experiment: Experiment, limits: Limits) -> Prepared:
+        """Prepare an experiment. Raises Refused, also if its period makes a table idle."""
+        prepared = prepare(experiment.config, self.ranks, self.sharers, limits.keep)
+        with self.ranks.refuse_together():
+            if not self.paths[experiment.name].folder.has_begun():
+                idle_tables.check(prepared.config, prepared.clock.period)
+        return replace(prepared, suite=experiment.about)
 
 
 def _why_incomplete(ranks: Ranks) -> str:

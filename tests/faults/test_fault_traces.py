@@ -4,6 +4,7 @@ import gzip
 import itertools
 import json
 import math
+from collections import Counter
 
 import numpy as np
 import pytest
@@ -17,6 +18,7 @@ from healmpi.config.configuration import Config
 from healmpi.faults import trace_files
 from healmpi.faults.outages import generated
 from healmpi.faults.plan import FaultEvent, Plan, Surroundings, wording
+from healmpi.runs import idle_tables
 from healmpi.settings import UsageError
 
 SMALL = ("data.dataset=spambase", "run.nodes=8", "run.algorithm=gossip", "run.cycles=12")
@@ -72,7 +74,7 @@ def crashes(cycles: int, nodes: int = 8, seed: int = 1, cycle_s: float = 0.0, **
         EVENTS,
         EVENTS.encode("utf-16"),
         gzip.compress(EVENTS.encode()),
-        TABLE.partition("\n")[2],
+        "node,start,duration\n1,10,20\n1,20,20\n3,50,\n2,60,1\n2,70,40\n",
         "\ufeffOutages\r\n\r\nEnd (h);Why;Host;Start (h)\r\n110;x;2;70,0\r\n40;;1,0;10\r\n"
         "n/a;;3;50\r\n;;;\r\n61;;02;60\r\n",
         "node\tfrom\tto\n1\t10 h\t40 h\n3\t50 h\tnever\n# repaired\n2\t60 h\t61 h\n2\t70 h\t110 h\n",
@@ -82,24 +84,24 @@ def crashes(cycles: int, nodes: int = 8, seed: int = 1, cycle_s: float = 0.0, **
     ids=range(8),
 )
 def test_all_forms_of_a_trace_give_the_same_outages(saved, content):
-    assert trace_files.read(saved(content)) == OUTAGES
+    assert trace_files.read(saved(content)).outages == OUTAGES
 
 
 def test_dates_become_days_since_the_first_fault(saved):
     path = saved("node,start,end\nb,2024-03-01T06:00,2024-03-02\na,2024-02-28 12:00,\n")
-    assert trace_files.read(path) == ((0, math.inf, "a"), (1.75, 2.5, "b"))
+    assert trace_files.read(path).outages == ((0, math.inf, "a"), (1.75, 2.5, "b"))
 
 
 def test_a_repair_without_a_fault_ends_one_that_began_before_the_trace(saved):
     path = saved(as_json(("a", 2, "start"), ("b", 5, "end")))
-    assert trace_files.read(path) == ((2, 5, "b"), (2, math.inf, "a"))
+    assert trace_files.read(path).outages == ((-math.inf, 5, "b"), (2, math.inf, "a"))
 
 
 @pytest.mark.parametrize(
     ("content", "sentence"),
     [
         ("", "it contains no fault"),
-        ("node,start,duration\n1,2,3\n", "it needs the columns node, start and end"),
+        ("1,2,3\n", "it needs a first line that names the columns node, start, and end"),
         ("node,start,end\n1,5,3\n", "line 2: the end '3' is before the start '5'"),
         ("node,start,end\n1,01/02/2024,\n", "line 2: '01/02/2024' is not a time"),
         ("node,start,end\n1,inf,\n", "line 2: 'inf' is not a time"),
@@ -159,7 +161,7 @@ def test_a_huge_file_is_refused(saved):
 def test_an_entry_that_makes_no_sense_is_refused(saved, entry, sentence):
     plan = f"faults.plan=[{{{entry.replace('FILE', str(saved(TABLE)))}}}]"
     with pytest.raises(UsageError, match=sentence):
-        Config.load(None, [*SMALL, plan]).resolve(1)
+        idle_tables.check(Config.load(None, [*SMALL, plan]).resolve(1))
 
 
 def test_the_contents_of_a_trace_belong_to_the_identity_of_a_run(saved):
@@ -194,8 +196,9 @@ def test_nodes_are_a_random_sample_of_the_machines(saved):
     few, other = crashes(20, 8, **entry), crashes(20, 8, seed=2, **entry)
     assert sorted(node for _, node, _ in few) == [*range(8)] and few != other
     many = crashes(20, 50, **entry)
-    assert [cycle for cycle, _, _ in many] == [*range(1, 21)]
-    assert len({node for _, node, _ in many}) == 20
+    assert sorted(node for _, node, _ in many) == [*range(50)]
+    nodes_of_machines = Counter(cycle for cycle, _, _ in many)
+    assert sorted(nodes_of_machines.values()) == [2] * 10 + [3] * 10
     # Hypergeometric: 8 of 80 machines, of which 20 fail. The mean is 2, its deviation here 0.08.
     counts = [len(crashes(20, 8, seed, machines=80, **entry)) for seed in range(200)]
     assert np.mean(counts) == pytest.approx(2, abs=0.3)
@@ -242,6 +245,7 @@ def test_three_ranks_give_the_same_bits(saved, tmp_path):
     timed = "clock.kind=virtual", "network.profile=lan", "clock.period_s=2"
     runs = [
         [*heal, plan.format(path, "last_cycle=11", "mtbf_cycles=2")],
+        [*heal, plan.format(path, "last_cycle=11", "mtbf_cycles=2").replace("=9", "=4")],  # repeats
         [*heal, *timed, plan.format(path, "until_s=20", "mtbf_s=4, restart_from='ask'")],
     ]
     for run, found in zip(runs, bits_on_ranks("openmpi", 3, runs, tmp_path), strict=True):
@@ -256,7 +260,7 @@ SPOT = "0,add,a\n0,add,b\n5,add,c\n7,remove,c\n8,remove,a\n9,add,d\n12,remove,b\
 
 @pytest.mark.parametrize("text", [SPOT, "Time;Action;Name\r\n" + SPOT.replace(",", "; ").upper()])
 def test_an_arriving_machine_takes_the_lowest_free_place(saved, text):
-    assert trace_files.read(saved(text)) == (
+    assert trace_files.read(saved(text)).outages == (
         (0, 5, "place 2"),
         (7, math.inf, "place 2"),
         (8, 9, "place 0"),

@@ -113,11 +113,11 @@ def test_a_node_returns_with_the_state_that_it_had(name, tmp_path):
 
 
 def test_an_invalid_table_of_absences_is_rejected(tmp_path):
-    (tmp_path / "away.csv").write_text("7,1,2\n")
+    (tmp_path / "away.csv").write_text("node,from,to\n7,1,2\n")
     options = sets(
         "run.nodes=5", "clock.kind=virtual", "compute.availability=away.csv", *drawn.TINY
     )
     done = healmpi("run", *options, "-o", "x.h5", cwd=tmp_path)
-    assert done.code == 2 and "line 1: the node id must be less than 5" in " ".join(
+    assert done.code == 2 and "it names the node '7'; expected ids from 0 to 4" in " ".join(
         done.err.split()
     ), done.err

@@ -1,12 +1,12 @@
 """Traces of failures at the edges of their formats and windows."""
 
 import math
-import random
 
 import pytest
 
 from healmpi.faults import outages, trace_files
 from healmpi.faults.plan import FaultEvent, Plan, Surroundings
+from healmpi.settings import UsageError
 
 HEAD = "node,start,end\n"
 
@@ -26,13 +26,22 @@ def path(tmp_path):
         ("up,down,server\n2,1,a\n", [(1, 2, "a")]),
         ("until,begin,hostname\n2,1,a\n", [(1, 2, "a")]),
         ("start,machine,end\n1,add,2\n", [(1, 2, "add")]),
-        ("a,-1,\nb,2,3\n", [(-1, math.inf, "a"), (2, 3, "b")]),
+        (HEAD + "a,-1,\nb,2,3\n", [(-1, math.inf, "a"), (2, 3, "b")]),
+        ("node,host,start,end\na,b,1,2\n", [(1, 2, "a")]),
+        ("clientId,downFrom,downTo,session\na,1,2,7\n", [(1, 2, "a")]),
+        ("Server,Failed at,Repaired at\na,1,2\n", [(1, 2, "a")]),
+        ("node,start_h,downtime_min\na,1,30\n", [(1, 1.5, "a")]),
+        ("node,start,end,duration\na,1,2,60\n", [(1, 2, "a")]),
+        ("node,start,duration\na,2024-03-01,12 h\n", [(0, 0.5, "a")]),
+        ("node,start,end,status\na,1,2,resolved\n", [(1, 2, "a")]),
+        (HEAD + "gpu a,1,2\ngpu\u00a0a,2,3\n1 200,4,5\n", [(1, 3, "gpu a"), (4, 5, "1200")]),
+        ("node;start;end\n1.000;0,5;2\n", [(0.5, 2, "1000")]),
         ("3,add,a\n5,add,b\n", [(3, 5, "place 1")]),
     ],
 )
 def test_unusual_tables_are_read(path, text, expected):
     path.write_text(text)
-    assert [*trace_files.read(path)] == expected
+    assert [*trace_files.read(path).outages] == expected
 
 
 @pytest.mark.parametrize(
@@ -42,7 +51,7 @@ def test_unusual_tables_are_read(path, text, expected):
         (HEAD + "a,<1,<2\n", "'<1' is not a time"),
         (HEAD + "a,2024-03-01,2024-03-02 12:00Z\n", "has another unit"),
         (HEAD + "a,1,2\nSum,1,2\n", "'Sum' is not the name of a machine"),
-        ("node,host,start,end\na,b,1,2\n", "once each, but line 1 is 'node, host, start, end'"),
+        ("host,server,start,end\na,b,1,2\n", "once each, but line 1 is 'host, server, start, end'"),
         ("node,from to\na,1\n", "once each"),
         ("a,1,2,3\n", "once each"),
         ("a,1\nb,2\n", "once each"),
@@ -56,29 +65,22 @@ def test_doubtful_tables_are_refused(path, text, sentence):
 
 
 def test_a_folder_is_refused_with_the_names_of_the_included_traces(tmp_path):
-    with pytest.raises(ValueError, match=r"it is a folder; .* an included trace: bamboo-p3"):
-        trace_files.read(tmp_path)
+    entry = FaultEvent(kind="trace", file="x", last_cycle=5)
+    with pytest.raises(UsageError, match=r"it is a folder; .* an included trace: bamboo-p3"):
+        outages.in_window(entry, lambda _: tmp_path)
 
 
 def test_the_included_trace_loses_four_machines_between_minutes_30_and_40(tmp_path):
     entry = FaultEvent(kind="trace", file="bamboo-p3", window=(1.8e6, 2.4e6), until_s=10)
-    down, _ = outages.in_window(entry, tmp_path.joinpath)
+    down = outages.in_window(entry, tmp_path.joinpath).outages
     assert len(down) == 4
 
 
 def test_a_window_includes_faults_at_both_ends_but_no_repair_at_its_start(path):
     path.write_text(HEAD + "a,0,10\nb,5,12\nc,10,10\nd,20,25\ne,21,22\n")
     entry = FaultEvent(kind="trace", file="x", window=(10, 20), at_s=100, until_s=200, machines=5)
-    down, _ = outages.in_window(entry, lambda _: path)
+    down = outages.in_window(entry, lambda _: path).outages
     assert down == [(100, 120, "b"), (100, 100, "c"), (200, 250, "d")]
-
-
-@pytest.mark.parametrize(
-    ("total", "nodes", "are_ids"), [(0, 100, True), (0, 99, False), (2, 100, False)]
-)
-def test_machines_are_node_ids_if_all_fit_and_no_total_is_given(total, nodes, are_ids):
-    placed = outages.nodes_of(["7", "99"], total, nodes, random.Random(1))
-    assert (placed == {"7": 7, "99": 99}) == are_ids
 
 
 def test_a_resumed_plan_skips_earlier_faults_and_gives_the_same_answer_twice(path):
@@ -94,7 +96,8 @@ def test_a_resumed_plan_skips_earlier_faults_and_gives_the_same_answer_twice(pat
 
 def test_a_fault_without_a_start_lasts_from_the_first_time_of_the_file(path):
     path.write_text(HEAD + "a,,5\nb,3,8\n")
-    assert [*trace_files.read(path)] == [(3, 5, "a"), (3, 8, "b")]
+    entry = FaultEvent(kind="trace", file="x", window=(0, 10), until_s=10)
+    assert outages.in_window(entry, lambda _: path).outages == [(3, 5, "a"), (3, 8, "b")]
     path.write_text(HEAD + "a,,\nb,3,8\n")
     with pytest.raises(ValueError, match="line 2: the fault has neither a start nor an end"):
         trace_files.read(path)

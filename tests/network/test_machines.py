@@ -8,8 +8,7 @@ from support.launch import ROOT
 
 from healmpi.network import profiles
 from healmpi.network.links import Links
-from healmpi.network.machines import Machines, drawn_absences, traced_absences
-from healmpi.settings import UsageError
+from healmpi.network.machines import Machines, drawn_absences
 
 
 def test_devices_have_rates_around_the_median_of_their_profile():
@@ -39,18 +38,3 @@ def test_nodes_are_absent_for_their_share_of_the_time_from_the_first_tick():
     absent_at = drawn_absences(on_ticks=800, off_ticks=200, until=2000, nodes=500, seed=1)
     counts = [len(absent_at(tick)) for tick in (0, 100, 1900)]
     assert counts == pytest.approx([100, 100, 100], abs=30)
-
-
-def test_a_huge_table_of_absences_is_refused_before_it_is_read(tmp_path):
-    with open(tmp_path / "away.csv", "wb") as file:
-        file.write(b"node,from,to\n0,1,2\n")
-        file.truncate(10**12)
-    with pytest.raises(UsageError, match=r"compute.availability = .* more than 64 MB"):
-        traced_absences(tmp_path / "away.csv", 4, 10**6)
-
-
-@pytest.mark.parametrize("node", ["-1", "0.5", "4", "nan", "inf"])
-def test_an_absence_needs_the_id_of_a_node(node, tmp_path):
-    (tmp_path / "away.csv").write_text(f"node,from,to\n3.0,1,2\n{node},3,4\n")
-    with pytest.raises(UsageError, match=r"line 3: "):
-        traced_absences(tmp_path / "away.csv", 4, 10**6)

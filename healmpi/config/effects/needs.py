@@ -53,6 +53,7 @@ from healmpi.faults.kinds import (
     Churn,
     Crash,
     Loss,
+    Trace,
 )
 from healmpi.files.stored_options import PLAN
 from healmpi.learning.learners.options import REPLACED_BY_TASK
@@ -111,6 +112,10 @@ def _has_failures(run: Run) -> bool:
     kinds = {event.kind for event in plan.events_of(run.sections["faults"])}
     has_absences = run["compute.availability"] != machines.ALWAYS
     return has_absences or not kinds <= {Loss.name, Byzantine.name}
+
+
+def _reads_tables(run: Run) -> bool:
+    return run["compute.availability"] not in machines.ABSENCES or _is_planned(Trace.name)(run)
 
 
 def _rounds_churn(run: Run) -> bool:
@@ -233,6 +238,7 @@ def _of_faults() -> dict[str, Needs]:
         **each("faults", "byzantine_first_cycle byzantine_last_cycle", ATTACKERS),
         **each("faults", [f"byzantine_{name}" for name in OPTIONS_OF_BEHAVIOURS], ATTACKERS),
         "faults.spare_hubs": (HAS_HUBS, with_any(*(f"faults.{name}" for name in spared))),
+        "faults.tables": (Fact("runs with a trace or a table of absences", _reads_tables),),
         "faults.real": (
             OneOf("clock.kind", (REALTIME,)),
             Fact("runs with crashes", _is_planned(Crash.name, *OUTAGES)),

@@ -60,7 +60,7 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
     plan.check_needs(draft.sections["faults"], _in_effect(draft))
     if chosen.rule.packs_itself:
         _check_attacks_on_packed(draft)
-    if traces := outages.checked_traces(draft.sections["faults"].plan, path_of):
+    if traces := outages.sources(draft.sections["faults"].plan, path_of):
         draft.choices["trace"] = Choice("faults.plan", "file", None, NoSettings(), True, traces)
     check_ticks(draft, chosen)
     if evaluation.nodes > nodes:
