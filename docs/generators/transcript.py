@@ -33,6 +33,7 @@ TINY = (
     "model.name=logistic",
     "evaluation.every=0",
     "results.audit=on",
+    "topology.heals=false",  # the transcripts show the published protocols
 )
 
 

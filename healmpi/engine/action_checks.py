@@ -44,7 +44,10 @@ class ActionChecks:
         self._ids, self._model_size = ids, model_size
         self._vector_size = chosen.vector_size(model_size)
         self._acts_in_steps = chosen.rule.acts_in_steps
-        self._kinds, self._of_overlay = frozenset(chosen.kinds), frozenset(chosen.topology.kinds)
+        self._kinds, self._of_overlay = (
+            frozenset(chosen.kinds),
+            frozenset(chosen.topology.sent_kinds),
+        )
         self._has_trained: set[int] = set()  # nodes that have returned Train in their cycle
 
     def __call__(

@@ -16,12 +16,13 @@ from healmpi.faults.behaviours.behaviour import AttackGroup
 from healmpi.faults.behaviours.models import SentModel
 from healmpi.faults.boundary import START, FaultBoundary
 from healmpi.faults.kinds import ATTACK_ENDED, RESTART, STATE, Byzantine
+from healmpi.faults.node_ids import KnownIds
 from healmpi.faults.restarts import Restarts
 
-NewcomerHook = Callable[[int, int, int, Sequence[int]], None]
+NewcomerHook = Callable[[int, int, int, KnownIds], None]
 """Receives a newcomer: its id, the tick, the cycle and the ids that it may know."""
 
-RestartHook = Callable[[int, int, int, str, Sequence[int]], None]
+RestartHook = Callable[[int, int, int, str, KnownIds], None]
 """Receives the same for a node that restarts, with what it restarts from before the ids."""
 
 
@@ -58,9 +59,9 @@ class FaultInjector:
         self._plan, self._population, self._boundary = faults, population, boundary
         self._recorder, self._guard = recorder, guard
         self._rank_killer: RankKiller | None = None
-        self.on_newcomer: NewcomerHook = lambda node, tick, cycle, known: None
+        self.on_newcomer: NewcomerHook = lambda node, tick, cycle, members: None
         self.restarts = restarts
-        self.on_restart: RestartHook = lambda node, tick, cycle, source, known: None
+        self.on_restart: RestartHook = lambda node, tick, cycle, source, members: None
         self._cycle = self._tick = 0
         # Victims of this cycle whose ranks are killed, with kind and point of the crash.
         self._killed = list[tuple[int, str, str]]()
@@ -101,19 +102,19 @@ class FaultInjector:
         """Restart nodes, and return them. due: what each restarts from."""
         for node in due:
             self._boundary.restart(node)
-        known = self._live_ids() if due else []
+        members = self._members() if due else KnownIds((), ())
         for node, source in due.items():
-            self._guard(functools.partial(self._restart_node, node, source, known))
+            self._guard(functools.partial(self._restart_node, node, source, members))
         return due.keys()
 
-    def _live_ids(self) -> Sequence[int]:
-        return self._boundary.ids.ids_at(sorted(self._boundary.live))
+    def _members(self) -> KnownIds:
+        return self._boundary.ids.members(self._boundary.live)
 
-    def _restart_node(self, node: int, source: str, known: Sequence[int]) -> None:
+    def _restart_node(self, node: int, source: str, members: KnownIds) -> None:
         population = self._population
         if node in population.hosted:
-            self.on_restart(node, self._tick, self._cycle, source, known)
-        population.restart(node, source, known, self._cycle)
+            self.on_restart(node, self._tick, self._cycle, source, members)
+        population.restart(node, source, members, self._cycle)
         if node in population.hosted:
             if source != STATE and self._boundary.attackers.alters_views(node):
                 population.nodes[node].overlay.set_byzantine(True)
@@ -211,11 +212,11 @@ class FaultInjector:
     def replace(self, nodes: Sequence[int], kind: str) -> None:
         for node in nodes:
             self._boundary.replace(node, self._tick)
-        # Newcomers know only nodes that are there after this cycle's crashes and churn.
-        known = self._live_ids()
+        # The views of newcomers have only nodes that are there after this cycle's faults.
+        members = self._members()
         for node in nodes:
-            if self._population.replace(node, known, self._cycle):
-                self.on_newcomer(node, self._tick, self._cycle, known)
+            if self._population.replace(node, members, self._cycle):
+                self.on_newcomer(node, self._tick, self._cycle, members)
                 incarnation = self._population.incarnation[node]
                 self._recorder.fault(self._tick, node, kind, f"incarnation {incarnation}")
 

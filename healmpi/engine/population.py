@@ -1,7 +1,7 @@
 """The nodes of one rank: how they are created, replaced, restarted and saved, and their final models."""
 
 import hashlib
-from collections.abc import Collection, Sequence, Set
+from collections.abc import Sequence, Set
 from typing import Any
 
 import numpy as np
@@ -18,6 +18,7 @@ from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, REALTIME
 from healmpi.faults.boundary import FaultBoundary
 from healmpi.faults.kinds import ASK, RANDOM, TRAIN
+from healmpi.faults.node_ids import KnownIds
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.rates import LearningRate
 from healmpi.node import HUBS, NEVER, Event, Node, Setup, Step
@@ -110,19 +111,19 @@ class Population:
         everybody = self.ids.ids_at(range(self._config.run.nodes))
         first_cycle = 1 - self._config.run.warmup_cycles
         model = self._learner.initial(node) if self._learner else None
-        return self._make(node, everybody, model, first_cycle, asks)
+        return self._make(node, KnownIds(everybody, ()), model, first_cycle, asks)
 
     def _make(
         self,
         node: int,
-        known: Collection[int],
+        members: KnownIds,
         model: np.ndarray | None,
         cycle: int,
         asks: bool = False,
     ) -> Node:
         """A node in its initial state.
 
-        known: ids from which its first view is sampled
+        members: ids from which its first view and its contacts are sampled
         model: its initial model; None without learning
         asks: whether it asks for a model before its first round
         """
@@ -132,11 +133,12 @@ class Population:
         capacities = UNLIMITED if links is None else links.capacities
         node_id = self.ids.id_at(node)
         unreachable = self.ids.all_ids_at(capacities.unreachable)
+        known = members.live
         if node in unreachable:  # it knows some addresses even if nobody is there now
             everybody = self.ids.ids_at(range(self._config.run.nodes))
             known = sorted(set(known) - unreachable or set(everybody) - unreachable)
         picker = streams.picker(seed, "overlay", node, incarnation)
-        start = Start(node_id, known, cycle, picker, unreachable, self.ids.renews)
+        start = Start(node_id, known, cycle, picker, unreachable, self.ids.renews, members.down)
         overlay = chosen.topology.overlay(start)
         pace = self._transport.clock.pace
         if model is None:
@@ -183,12 +185,12 @@ class Population:
         isolated = self._transport.isolated
         return [self.nodes[node] for node in self.hosted if node not in isolated]
 
-    def replace(self, node: int, known: Collection[int], cycle: int, asks: bool = False) -> bool:
+    def replace(self, node: int, members: KnownIds, cycle: int, asks: bool = False) -> bool:
         """Replace a node by a newcomer.
 
         Called on all ranks; returns whether the node is on this one.
 
-        known: ids from which its first view is sampled
+        members: ids from which its first view and its contacts are sampled
         asks: whether it asks for a model, even if other newcomers do not. Until it has one, it
             holds the node's initial model
         """
@@ -209,16 +211,16 @@ class Population:
                 if fresh
                 else self._learner.initial(node)
             )
-        self.nodes[node] = self._make(node, known, model, cycle, asks)
+        self.nodes[node] = self._make(node, members, model, cycle, asks)
         return True
 
-    def restart(self, node: int, source: str, known: Collection[int], cycle: int) -> None:
+    def restart(self, node: int, source: str, members: KnownIds, cycle: int) -> None:
         """Restart a crashed node. Called on all ranks.
 
         source: what it restarts from. A node that asks is a newcomer, see `replace`.
         """
         if source == ASK:
-            self.replace(node, known, cycle, asks=True)
+            self.replace(node, members, cycle, asks=True)
         elif node in self.hosted:
             # Outside `in_motion` a state lacks the round that was under way.
             saved = self.nodes[node].state()

@@ -19,7 +19,8 @@ other id. On `standby` it is a client, and the last of the successors.
 """
 
 import functools
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
+from typing import NamedTuple
 
 from healmpi.messages import Message, message_of
 from healmpi.node import Action, EnterGroup, GroupReport
@@ -35,6 +36,27 @@ UNDELIVERABLE = -(2**31)
 
 The message still takes up its sender's link, as one to a crashed node does.
 """
+
+
+class KnownIds(NamedTuple):
+    """The ids that a newcomer may learn when it joins; both ascending.
+
+    - live: those of the live nodes
+    - down: those of the nodes that have crashed or are absent
+    """
+
+    live: Sequence[int]
+    down: Sequence[int]
+
+    def as_numbers(self) -> tuple[int, ...]:
+        """Return them as one list for a journal, with -1 - id for a node that is down."""
+        return (*self.live, *(~node_id for node_id in self.down))
+
+    @staticmethod
+    def of_numbers(numbers: Sequence[int]) -> KnownIds:
+        """The inverse of `as_numbers`."""
+        live = [number for number in numbers if number >= 0]
+        return KnownIds(live, [~number for number in numbers if number < 0])
 
 
 class NodeIds:
@@ -66,6 +88,11 @@ class NodeIds:
     def ids_at(self, places: Sequence[int]) -> Sequence[int]:
         """The ids in ascending places, also ascending."""
         return sorted(map(self.id_at, places)) if self.newcomers else places
+
+    def members(self, live: Set[int]) -> KnownIds:
+        """The ids of all nodes. live: the places of the live ones."""
+        down = [place for place in range(self._places) if place not in live]
+        return KnownIds(self.ids_at(sorted(live)), self.ids_at(down))
 
     def all_ids_at(self, places: frozenset[int]) -> frozenset[int]:
         """The ids that these places can ever have."""

@@ -58,7 +58,10 @@ class Overlay(Stateful):
         return ()
 
     def confirmed_hubs(self) -> tuple[int, ...]:
-        """The hubs or servers that a client sends its model to; see `elevator.confirms_hubs`."""
+        """The hubs or servers that a client sends its model to; see `elevator.confirms_hubs`.
+
+        A client can become a hub while it trains. Its own id should then not be among them.
+        """
         return self.hubs()
 
     def is_hub(self) -> bool:

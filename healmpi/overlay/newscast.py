@@ -12,6 +12,10 @@ No node checks whether a peer is alive: entries of dead nodes are not renewed an
 between equally recent entries are broken at random, because any rule based on ids would put some
 ids into more views than others.
 
+So the sides of a partition forget each other. With `topology.heals`, healmpi adds a step: a
+newcomer, and a node whose partner has once been silent, also exchanges views with one of its
+contacts in each cycle (`Search`). Until the first fault it is the published protocol, bit for bit.
+
 An entry is one number, age << 20 | id, with the age in cycles, so that the latest entries come
 first when sorted.
 """
@@ -25,8 +29,9 @@ from typing import ClassVar
 
 import numpy as np
 
-from healmpi.messages import VIEW, Kind, Message, kind
+from healmpi.messages import VIEW, Kind, Message, kind, to_each
 from healmpi.node import ALONE, NEVER, PEERS, Overlay
+from healmpi.overlay.contacts import contacts_key, draw_contacts
 from healmpi.overlay.topology import (
     AlterIds,
     Start,
@@ -38,6 +43,7 @@ from healmpi.overlay.topology import (
     view_size_option,
 )
 from healmpi.settings import Section
+from healmpi.state import Stateful
 
 NEWS_REQUEST = kind("news_request", ids_mean=VIEW)
 """The sender's view, and a request for the receiver's view.
@@ -78,6 +84,37 @@ class NewscastSettings(Section):
     view_size: int = view_size_option()
 
 
+class Search(Stateful):
+    """The part of a Newscast node that looks for the nodes that it may have lost.
+
+    A search never ends: with small views, an overlay that has just come together can split again
+    while every partner answers.
+
+    - contacts: see contacts.py
+    - has_begun: whether the node asks them from its first cycle on
+
+    - awaited: the partner of this cycle, until it has answered
+    """
+
+    __slots__ = ("_contacts", "_has_begun", "awaited")
+
+    def __init__(self, contacts: Sequence[int], has_begun: bool):
+        self._contacts = tuple(contacts)  # the next one first
+        self._has_begun = has_begun
+        self.awaited: int | None = None
+
+    def next_contact(self, partner: int | None) -> int | None:
+        """Begin a cycle with this partner. Returns a further node to exchange views with, if any."""
+        if self.awaited is not None:
+            self._has_begun = True
+        self.awaited = partner
+        if not (self._has_begun and self._contacts):
+            return None
+        contact, *others = self._contacts
+        self._contacts = (*others, contact)
+        return None if contact == partner else contact
+
+
 class NewscastNode(Overlay):
     """One node of Newscast.
 
@@ -93,6 +130,7 @@ class NewscastNode(Overlay):
     - entries: the view as entries, the latest first
     - news: what the node sends in this cycle
     - received: the entries of each node that has sent some since the last merge
+    - search: looks for lost nodes; None: the node is as published
     """
 
     offsets: ClassVar[Sequence[int]] = (0, 2)
@@ -107,6 +145,7 @@ class NewscastNode(Overlay):
         "node",
         "random_bits",
         "received",
+        "search",
         "size",
         "view",
     )
@@ -127,6 +166,7 @@ class NewscastNode(Overlay):
         self.received: list[Sequence[int]] = []
         self.random_bits = 0
         self._answered = False
+        self.search: Search | None = None
 
     @property
     def ages(self) -> dict[int, int]:
@@ -139,10 +179,7 @@ class NewscastNode(Overlay):
             self.merge()
             return []
         self.grow_older()
-        partner = self.choose_partner()
-        if partner is None:
-            return []
-        return [Message(NEWS_REQUEST, self.node, partner, cycle, tick, self.news)]
+        return to_each(self.choose_partners(), NEWS_REQUEST, self.node, cycle, tick, self.news)
 
     def grow_older(self) -> None:
         """Begin a cycle: increase the age of all entries, and prepare the news."""
@@ -151,8 +188,14 @@ class NewscastNode(Overlay):
         self.news = (self.node, *entries)
         self._answered = not entries
 
-    def choose_partner(self) -> int | None:
-        """Return the peer to exchange views with in this cycle, or None if the view is empty."""
+    def choose_partners(self) -> list[int]:
+        """Return the nodes to exchange views with in this cycle: a peer, and perhaps a contact."""
+        partner = self._random_peer()
+        contact = None if self.search is None else self.search.next_contact(partner)
+        return [peer for peer in (partner, contact) if peer is not None]
+
+    def _random_peer(self) -> int | None:
+        """Return a random id of the view, or None if the view is empty."""
         self.random_bits = self._rng.getrandbits(RANDOM_BITS)
         if not self.entries:
             return None
@@ -161,20 +204,28 @@ class NewscastNode(Overlay):
         return self.entries[place] & IDS
 
     def has_all(self) -> bool:
-        """Whether the partner has answered."""
-        return self._answered
+        """Whether the partner has answered. Nobody waits for a contact."""
+        return self._answered if self.search is None else self.search.awaited is None
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Message]:
         """Answer all requests."""
         # Merge later, in one step: otherwise nodes with larger ids would receive what nodes with
         # smaller ids have merged, but never the reverse.
         self.received += [message.payload for message in messages]
-        self._answered = self._answered or any(message.kind == NEWS_REPLY for message in messages)
+        for message in messages:
+            if message.kind == NEWS_REPLY:
+                self.note_answer(message.source)
         return [
             Message(NEWS_REPLY, self.node, message.source, message.cycle, tick, self.news)
             for message in messages
             if message.kind == NEWS_REQUEST
         ]
+
+    def note_answer(self, peer: int) -> None:
+        """Note that a node has answered a request of this one."""
+        self._answered = True
+        if self.search is not None and peer == self.search.awaited:
+            self.search.awaited = None
 
     def merge(self) -> None:
         """Keep the latest entry of each id, and of these the `size` latest."""
@@ -295,6 +346,7 @@ class Newscast(Topology):
     abundant: ClassVar[bool] = True
     ticks: ClassVar[int] = NewscastNode.ticks
     kinds: ClassVar[tuple[Kind, ...]] = KINDS
+    can_heal: ClassVar[bool] = True
 
     @classmethod
     def resolve(cls, settings: NewscastSettings, nodes: int) -> NewscastSettings:
@@ -303,15 +355,22 @@ class Newscast(Topology):
     def __init__(self, settings: NewscastSettings, nodes: int, seed: int):
         super().__init__(settings, nodes, seed)
         self.view_size = settings.view_size
+        self._contacts_key = contacts_key(seed)
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
         return self.view_size, f"expected at most topology.view_size ({self.view_size})"
 
     def overlay(self, start: Start) -> Overlay:
+        overlay: NewscastNode
         if start.node in start.unreachable:
-            return DiallingNewscastNode(start, self.view_size)
-        view = first_view(start, self.view_size)
-        return NewscastNode(start.node, self.view_size, view, start.rng)
+            overlay = DiallingNewscastNode(start, self.view_size)
+        else:
+            view = first_view(start, self.view_size)
+            overlay = NewscastNode(start.node, self.view_size, view, start.rng)
+        if self.heals:
+            is_newcomer = start.cycle > 1  # it may be the only one to know a node that is down
+            overlay.search = Search(draw_contacts(self._contacts_key, start), is_newcomer)
+        return overlay
 
     def open_overlay(self, start: Start) -> Overlay:
         view = first_view(start, self.view_size)
@@ -326,9 +385,14 @@ class Newscast(Topology):
     ) -> int:
         if altered_answers:
             return 0
-        chosen = [(node, overlay.choose_partner()) for node, overlay in overlays.items()]
-        pairs = [(node, partner) for node, partner in chosen if partner is not None]
+        pairs = [
+            (node, partner)
+            for node, overlay in overlays.items()
+            for partner in overlay.choose_partners()
+        ]
         met = [(node, partner) for node, partner in pairs if partner in overlays]
+        for node, partner in met:
+            overlays[node].note_answer(partner)
         source, target = np.array(pairs, np.int64).reshape(-1, 2).T
         sizes = np.full(self.nodes, -1)
         sizes[list(overlays)] = [len(overlay.entries) + 1 for overlay in overlays.values()]

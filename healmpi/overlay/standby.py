@@ -93,6 +93,9 @@ class StandbyNode(Overlay):
     def hubs(self) -> tuple[int, ...]:
         return () if self.server is None else (self.server,)
 
+    def confirmed_hubs(self) -> tuple[int, ...]:
+        return () if self.is_hub() else self.hubs()
+
     def is_hub(self) -> bool:
         return self.server == self.node
 

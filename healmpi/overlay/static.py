@@ -61,6 +61,11 @@ class Graph(Topology):
         """The fixed hubs, ascending; by default none."""
         return ()
 
+    @property
+    def may_be_in_pieces(self) -> bool:
+        """Whether some nodes of a shipped graph may be unable to reach the others."""
+        return False
+
     def links(self, node: int) -> tuple[int, ...]:
         """Return the ids that the node sends to, ascending, without its own."""
         raise NotImplementedError
@@ -221,6 +226,10 @@ class RandomRegular(Graph):
                 degree,
             )
         return replace(settings, degree=degree)
+
+    @property
+    def may_be_in_pieces(self) -> bool:
+        return bool(self.settings.degree < 2)
 
     def links(self, node: int) -> tuple[int, ...]:
         return self._table[node]

@@ -28,6 +28,7 @@ class Start(NamedTuple):
     - rng: random stream of the node
     - unreachable: the nodes that accept no connections, which their addresses would show
     - ids_change: whether nodes leave for good, and others join under new ids
+    - down: the ids of the nodes that have crashed or are absent, ascending
     """
 
     node: int
@@ -36,6 +37,12 @@ class Start(NamedTuple):
     rng: random.Random
     unreachable: frozenset[int] = frozenset()
     ids_change: bool = False
+    down: Sequence[int] = ()
+
+    @property
+    def sorted_known(self) -> Sequence[int]:
+        """The ids for the first view, ascending."""
+        return self.known if isinstance(self.known, Sequence) else sorted(self.known)
 
 
 class Tally(Protocol):
@@ -72,6 +79,7 @@ class Exchange(NamedTuple):
     - came, lost: requests to each node; they count in `came` if it is alive, otherwise in `lost`
     - answer_size: number of ids in each answer of the node
     - answers, ids: number of answers that the node received, and of the ids in them
+    - request_ids_out, request_ids_in: number of ids in the requests that it sent, and received
 
     `out`, `answers` and `ids` may be 0 for nodes of other ranks.
     """
@@ -82,6 +90,8 @@ class Exchange(NamedTuple):
     answer_size: np.ndarray
     answers: np.ndarray
     ids: np.ndarray
+    request_ids_out: np.ndarray
+    request_ids_in: np.ndarray
 
 
 class VectorizedOverlay(Protocol):
@@ -135,11 +145,14 @@ class Topology(Configured):
     - spared: the fault plan hits none of the nodes
     - asynchronous, open_membership: see node.Rule
     - has_vectorized: whether `vectorized` is implemented
+    - can_heal: whether `topology.heals` applies to it
+    - healing_kinds: kinds of the messages that it sends only with that option
 
     Attributes:
 
     - view_size: largest number of ids in a view
     - hubs_wanted: intended number of hubs or servers; 0: there are none, or their number varies
+    - heals: whether its overlays find each other again after faults. The configuration sets it
     """
 
     name: ClassVar[str] = ""
@@ -154,9 +167,12 @@ class Topology(Configured):
     asynchronous: ClassVar[bool] = False
     open_membership: ClassVar[bool] = False
     has_vectorized: ClassVar[bool] = False
+    can_heal: ClassVar[bool] = False
+    healing_kinds: ClassVar[tuple[Kind, ...]] = ()
 
     view_size: int = 0
     hubs_wanted: int = 0
+    heals: bool = False
 
     def __init__(self, settings: Any, nodes: int, seed: int):
         self.settings = settings
@@ -170,6 +186,11 @@ class Topology(Configured):
         Raises UsageError if they are impossible.
         """
         return settings
+
+    @property
+    def sent_kinds(self) -> tuple[Kind, ...]:
+        """Kinds of the messages that its overlays send in this run."""
+        return (*self.kinds, *self.healing_kinds) if self.heals else self.kinds
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
         """Return how many hubs or peers a node can send to at most, and a text for the error.
@@ -294,7 +315,7 @@ class _Others(Sequence[int]):
     """
 
     def __init__(self, start: Start):
-        self._known = start.known if isinstance(start.known, Sequence) else sorted(start.known)
+        self._known = start.sorted_known
         self._own = bisect_left(self._known, start.node)
         self._size = len(self._known)
         self._skips_own = self._own < self._size and self._known[self._own] == start.node

@@ -253,6 +253,11 @@ OPTIONS = (
     PeerOption("rule.participation", fixed=Fixed(1.0, "all peers take part")),
     PeerOption("elevator.lift_cycle", fixed=_NO_LIFT),
     PeerOption("elevator.lift_every", fixed=_NO_LIFT),
+    PeerOption(
+        "topology.heals",
+        default=False,
+        fixed=Fixed(False, "the members of a team find each other again by themselves"),
+    ),
     PeerOption("topology.*"),
     PeerOption("rule.*"),
     PeerOption(

@@ -18,6 +18,7 @@ from healmpi.algorithms.asynchronous_server import FedBuff
 from healmpi.algorithms.butterfly.rule import Butterfly
 from healmpi.algorithms.codecs.codec import FEW_BITS, NONE
 from healmpi.algorithms.gasloc import GASLoC
+from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.clocks.period import has_clients
 from healmpi.config.sections import REALTIME
@@ -33,9 +34,10 @@ from healmpi.learning.tasks.regression import Regression
 from healmpi.messages import PACKET_IDS
 from healmpi.node import HUBS
 from healmpi.overlay.elevator import Elevator
+from healmpi.overlay.standby import Standby
 from healmpi.runs.preparation import Prepared
 
-VERSION = 11
+VERSION = 12
 
 HIGHEST_ORDER_BEFORE = 63
 """The highest order of the Rényi divergence with which version 3 planned noise."""
@@ -201,6 +203,15 @@ def _checks_elected_hubs(run: Prepared, learner: Learner) -> bool:
     return run.config.chosen.has_ledger and _elects_hubs(run, learner)
 
 
+def _may_take_over_in_training(run: Prepared, learner: Learner) -> bool:
+    """Whether it is to be expected that a standby becomes the server before it has sent its model."""
+    config, chosen = run.config, run.config.chosen
+    has_standbys = isinstance(chosen.topology, Standby) and issubclass(chosen.rule, Heal)
+    has_faults = bool(config.fault_events()) or run.clock.away is not None
+    takes_time = run.clock.pace.work > 0 or config.clock.kind == REALTIME
+    return has_standbys and has_faults and takes_time
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -233,6 +244,7 @@ CORRECTIONS = (
     Correction(10, "the default period and timeouts fit the rule's traffic", _has_new_period),
     Correction(10, "nobody waits for a hub that the overlay has replaced", _elects_hubs),
     Correction(11, "a new hub may average the model that it sent itself", _checks_elected_hubs),
+    Correction(12, "a new server does not wait for its own answer", _may_take_over_in_training),
 )
 """Changes of how data are read are in datasets/corrections.py."""
 

@@ -503,7 +503,8 @@ def _topology_mark(chosen: Chosen, nodes: int, seed: int, cycle: int) -> int:
         raise choice.refusal(f"its overlay(start) must return a healmpi.node.Overlay, not {found}")
     # A rule with slices receives the messages of its overlay, and passes them on.
     direct = () if chosen.rule.needs == SLICES else topology.kinds
-    ticks, kinds = (topology.ticks, overlay.ticks), map(_listed, (direct, overlay.kinds))
+    handled = set(overlay.kinds).difference(topology.healing_kinds)
+    ticks, kinds = (topology.ticks, overlay.ticks), map(_listed, (direct, handled))
     for name, (here, there) in {"ticks": ticks, "kinds": kinds}.items():
         if here != there:
             allowed = f"its `{name}` and those of its overlay must be the same"

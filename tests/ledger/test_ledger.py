@@ -807,7 +807,7 @@ def test_a_client_that_becomes_a_hub_while_it_trains_is_not_proven_false(tmp_pat
         *("rule.weighting=samples", "rule.control_variates=true", "learner.optimizer=sgd"),
         *("clock.kind=simulated", "clock.patience=0.5", "compute.profile=phones"),
         *("compute.availability=markov", "compute.on_s=5", "compute.off_s=1"),
-        *("ledger.kind=log", "ledger.check_rate=0.3"),
+        *("ledger.kind=log", "ledger.check_rate=0.3", "topology.heals=false"),
     ]
     out = execute(options, tmp_path / "out.h5")
     assert byzantine(out) == {1}

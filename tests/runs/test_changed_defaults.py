@@ -80,7 +80,8 @@ def test_every_option_has_a_first_default_and_these_never_change():
         title: {*field_names(kind)} for title, kind in declared.items()
     }
     # The hash that healmpi 0.6.0 prints for `run --dry-run`.
-    assert Config.load(None, ["learner.weight_decay=0.01"]).resolve().hash() == "059eef91b57afeb5"
+    former = ["learner.weight_decay=0.01", "topology.heals=false"]
+    assert Config.load(None, former).resolve().hash() == "059eef91b57afeb5"
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,6 @@
 """A cycle in real time: nodes get their events as they come, and trainings are done in between."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from healmpi.clocks.realtime.journal import Code, Journal
 from healmpi.clocks.realtime.training import RealTimeSchedule, TrainingQueue
@@ -8,6 +8,7 @@ from healmpi.clocks.realtime.transport import RealTimeTransport
 from healmpi.engine.driver import Context
 from healmpi.engine.events.driver import EventDriver
 from healmpi.faults.kinds import ASK
+from healmpi.faults.node_ids import KnownIds
 from healmpi.learning.learners.learner import TrainJob, TrainResult
 from healmpi.node import Action, Event, GroupReport, Node
 from healmpi.node.pace import Pace
@@ -51,14 +52,14 @@ class RealTimeDriver(EventDriver):
                     self._journal.put(Code.PACED, node.id, tick, pace)
         return super().run_cycle(cycle, tick, learns)
 
-    def restart(self, node: int, tick: int, cycle: int, source: str, known: Sequence[int]) -> None:
+    def restart(self, node: int, tick: int, cycle: int, source: str, members: KnownIds) -> None:
         """Drop what a node had begun before its crash. See engine/fault_injector.py:RestartHook."""
         if self._queue is not None:
             self._queue.cancel(node)
         self._schedule.forget(node)
         self._paces.pop(node, None)
         if self._journal is not None:
-            more = (cycle, 1, *known) if source == ASK else (cycle, 0)
+            more = (cycle, 1, *members.as_numbers()) if source == ASK else (cycle, 0)
             self._journal.put(Code.RESTARTED, node, tick, more)
 
     def _process(self, closed: TickEnd, end: int) -> int:

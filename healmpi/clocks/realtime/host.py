@@ -75,8 +75,8 @@ class RealTimeHost(Host):
             killer = RankKiller(*place, self._clock.watch, journal, transport.flush)
             self._injector.kill_ranks_with(killer)
         if journal is not None:
-            self._injector.on_newcomer = lambda node, tick, cycle, known: journal.put(
-                Code.REPLACED, node, tick, (cycle, *known)
+            self._injector.on_newcomer = lambda node, tick, cycle, members: journal.put(
+                Code.REPLACED, node, tick, (cycle, *members.as_numbers())
             )
 
     def run(self) -> None:

@@ -47,12 +47,12 @@ class Code(IntEnum):
     WORKED = 4  # a training was computed: incarnation, cycle
     AVERAGED = 5  # the hub group averaged: epoch
     ABANDONED = 6  # the hub group abandoned its reduction: epoch
-    REPLACED = 7  # a newcomer replaced the node: cycle, ids that it may know
+    REPLACED = 7  # a newcomer replaced the node: cycle, and `KnownIds.as_numbers`
     EVALUATED = 8  # the current model was kept for evaluation: cycle
     DIED = 9  # the rank was killed with all its nodes: no details
     PACED = 10  # the node's timeouts were adapted to the network: the fields of Pace
     RETURNED = 11  # the node's rank is back after its death: its incarnation and id by then
-    RESTARTED = 12  # the node restarted: cycle, whether it asks, and if so the ids that it may know
+    RESTARTED = 12  # the node restarted: cycle, whether it asks, and if so `KnownIds.as_numbers`
 
 
 @functools.cache

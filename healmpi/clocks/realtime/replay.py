@@ -20,7 +20,7 @@ from healmpi.clocks.realtime.journal import OF_MESSAGE, Code, Entry, pace_of
 from healmpi.config.configuration import Config
 from healmpi.engine.population import Population
 from healmpi.faults.kinds import ASK, STATE
-from healmpi.faults.node_ids import NodeIds
+from healmpi.faults.node_ids import KnownIds, NodeIds
 from healmpi.learning.learners.learner import Learner, TrainJob, TrainResult
 from healmpi.messages import Message
 from healmpi.network.links import Links
@@ -124,9 +124,10 @@ class Replay:
             return True
         if code is Code.REPLACED:
             self._ids.replace(node, tick)
-            self.population.replace(node, more[1:], more[0])
+            self.population.replace(node, KnownIds.of_numbers(more[1:]), more[0])
         elif code is Code.RESTARTED:
-            self.population.restart(node, ASK if more[1] else STATE, more[2:], more[0])
+            source = ASK if more[1] else STATE
+            self.population.restart(node, source, KnownIds.of_numbers(more[2:]), more[0])
         elif code is Code.RETURNED:
             self.population.incarnation[node] = more[0]
             if self._ids.renews:

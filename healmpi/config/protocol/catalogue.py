@@ -213,7 +213,7 @@ class ChosenProtocol:
     def kinds(self) -> tuple[Kind, ...]:
         """Kinds of messages that this run sends, in the order in which results list them."""
         asks = self.participation < 1.0 or getattr(self.rule_settings, "newcomers_ask", False)
-        kinds = [*self.topology.kinds, *self.rule.kinds]
+        kinds = [*self.topology.sent_kinds, *self.rule.kinds]
         if self.rule.needs == HUBS and asks:
             kinds.append(MODEL_REQUEST)
         if self.has_ledger:

@@ -52,6 +52,7 @@ def _lifts(run: ProtocolRun) -> bool:
 LEARNS = Fact("runs that train models", lambda run: run.chosen.rule.learns)
 HAS_TIME = OneOf("clock.kind", TIMED)
 HAS_HUBS = Fact("topologies with hubs or servers", lambda run: run.has_hubs)
+CAN_HEAL = Fact("Elevator and Newscast", lambda run: run.chosen.topology.can_heal)
 OUTER_STEPS = Fact("runs with rule.outer, and GASLoC", _takes_outer_steps)
 GROUPS = Fact("runs with rule.hub_exchange = 'group'", lambda run: run["rule.hub_exchange"] != P2P)
 PRIVATE = OneOf("privacy.unit", (SAMPLE, NODE))
@@ -63,6 +64,7 @@ def _of_algorithms() -> dict[str, Needs]:
     return {
         **each("topology", "name factory"),
         "topology.options": (with_any("topology.factory"),),
+        "topology.heals": (CAN_HEAL,),
         "elevator.lift_cycle": (lifts,),
         "elevator.lift_every": (with_any("elevator.lift_cycle"),),
         "elevator.lift_generator": (with_any("elevator.lift_cycle"),),

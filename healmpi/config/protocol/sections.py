@@ -116,6 +116,12 @@ class TopologySection(Section):
     )
     factory: str = option("", "'module:Class' of a custom topology, see docs/extending.md.")
     options: dict[str, Any] = option({}, "Options of the custom topology.")
+    heals: bool = option(
+        True,
+        "Whether the overlay comes together again after faults, and Elevator keeps its hubs while "
+        "nothing fails. If false, Elevator and Newscast are as published: the sides of a partition "
+        "can stay apart for good.",
+    )
 
 
 @dataclass(frozen=True, slots=True)

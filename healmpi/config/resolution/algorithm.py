@@ -36,7 +36,10 @@ def resolve_topology(draft: Draft, choice: Choice, nodes: int) -> Topology:
         settings = kind.resolve(choice.settings, nodes)
     draft.settle("topology", choice, settings)
     with choice.called(f"{kind.__name__}(settings, nodes, seed)"):
-        return kind(settings, nodes, seed)
+        topology: Topology = kind(settings, nodes, seed)
+    if kind.can_heal:
+        topology.heals = draft.sections["topology"].heals
+    return topology
 
 
 def resolve_rule(draft: Draft, topology: Topology) -> tuple[type[Rule], Any]:

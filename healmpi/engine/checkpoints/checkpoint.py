@@ -37,7 +37,7 @@ from healmpi.results.schema import COMMITTED, ResultsError
 from healmpi.settings import Misuse, UsageError
 from healmpi.state import NotPlain, record
 
-VERSION = 8
+VERSION = 9
 
 OLDEST = 3
 """The oldest format that can be read. Before it states were pickles, which can run code."""

@@ -9,7 +9,7 @@ the index -1 selects a dummy row.
 """
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, NamedTuple
 
@@ -17,6 +17,8 @@ import numpy as np
 
 from healmpi import streams
 from healmpi.messages import Kind
+from healmpi.overlay.elevator.healing import HUBS_REPLY, HUBS_REQUEST
+from healmpi.overlay.elevator.healing_arrays import VectorizedHealing
 from healmpi.overlay.elevator.lift import successors
 from healmpi.overlay.elevator.node import (
     ASK_NEIGHBOURS,
@@ -32,11 +34,21 @@ from healmpi.overlay.elevator.node import (
     UNKNOWN_PEER,
     ElevatorSettings,
     RandomKeys,
-    key_of,
-    keys_of,
-    sample_numbers,
     shuffled_ids,
 )
+from healmpi.overlay.elevator.rows import (
+    At,
+    distinct_ids,
+    is_among,
+    is_in_view,
+    most_frequent_ids,
+    peers_of,
+    preceded_by,
+    pushed_left,
+    sample_rows,
+    table,
+)
+from healmpi.overlay.sampling import key_of, keys_of, sample_numbers
 from healmpi.overlay.topology import Exchange
 
 NODES_PER_BLOCK = 2**12
@@ -60,11 +72,13 @@ class Asked(NamedTuple):
 
     - views: whom each node has asked, int32 [nodes + 1, view_size]; -1 for dead nodes
     - alive: which nodes could answer, bool [nodes + 1]
+    - comparisons: the HUBS_REQUESTs as sender << 32 | receiver, ascending
     """
 
     cycle: int
     views: np.ndarray
     alive: np.ndarray
+    comparisons: np.ndarray
 
 
 HubChoice = tuple[np.ndarray, np.ndarray]
@@ -120,6 +134,7 @@ class VectorizedElevator:
     - allgather: gathers values of all ranks
     - first_cycle: first cycle of the run
     - threads: number of threads
+    - heals: whether nodes also take the steps of healing.py
 
     Attributes:
 
@@ -137,6 +152,7 @@ class VectorizedElevator:
         allgather: Allgather,
         first_cycle: int,
         threads: int = 1,
+        heals: bool = False,
     ):
         self.settings = settings
         self.nodes = nodes
@@ -152,6 +168,7 @@ class VectorizedElevator:
         # Keys of ignored peers, as in `Unanswered`, for the same cycles as `asked`.
         self.dropped: deque[np.ndarray] = deque(maxlen=settings.backward_age + 1)
         self.unanswered = Unanswered(*(np.empty(0, np.int64) for _ in Unanswered._fields))
+        self._healing = VectorizedHealing(nodes, settings.hub_count, seed) if heals else None
         self.introduce(np.arange(nodes), first_cycle)
 
     def state(self) -> dict[str, Any]:
@@ -160,6 +177,7 @@ class VectorizedElevator:
             "asked": [tuple(asked) for asked in self.asked],
             "dropped": list(self.dropped),
             "unanswered": tuple(self.unanswered),
+            "healing": None if self._healing is None else self._healing.state(),
         }
 
     def restore(self, state: dict[str, Any]) -> None:
@@ -168,12 +186,15 @@ class VectorizedElevator:
         self.asked.extend(Asked(*fields) for fields in state["asked"])
         self.dropped.extend(state["dropped"])
         self.unanswered = Unanswered(*state["unanswered"])
+        if self._healing is not None:
+            self._healing.restore(state["healing"])
 
     # Nodes that join.
 
     def introduce(self, newcomers: np.ndarray, cycle: int) -> None:
         """Give new nodes a view of random live nodes. newcomers: ids, ascending."""
         known = np.flatnonzero(self.alive)
+        members = np.concatenate((known, np.flatnonzero(~self.alive[:-1]))).astype(np.int32)
         size = self.settings.view_size
         self.born[newcomers] = cycle
         self.unanswered = self.unanswered.only(~np.isin(self.unanswered.nodes, newcomers))
@@ -190,6 +211,8 @@ class VectorizedElevator:
                 block[:, None],
                 wanted,
             )
+            if self._healing is not None:
+                self._healing.introduce(block, cycle, members)
 
     def hubs(self) -> np.ndarray:
         """Return for each node whether it is alive and considers itself a hub: bool [nodes]."""
@@ -206,7 +229,11 @@ class VectorizedElevator:
 
     def advance(self, cycle: int) -> list[tuple[Kind, Kind, Exchange]]:
         live_views = np.where(self.alive[:, None], self.views, np.int32(-1))
-        self.asked.append(Asked(cycle, live_views, self.alive.copy()))
+        healing = self._healing
+        comparisons = np.empty(0, np.int64)
+        if healing is not None:
+            comparisons = healing.ask(cycle, live_views, self.alive)
+        self.asked.append(Asked(cycle, live_views, self.alive.copy(), comparisons))
         silent = self._silent_peers(cycle)
         self.dropped.append(silent)
         mine = self.mine
@@ -216,26 +243,31 @@ class VectorizedElevator:
             for first in range(mine.start, mine.stop, most)
         ]
         labels = self._labels()
+        deposed = self._deposed_hubs(silent)
         chosen = self._each(
-            lambda block: self._select_hubs(block, _peers_of(silent, block), labels), blocks
+            lambda block: self._select_hubs(block, peers_of(silent, block), labels, deposed), blocks
         )
         wanted = np.zeros(self.nodes + 1, bool)
-        for _, contacts in chosen:
-            wanted[contacts] = True
+        for _, targets in chosen:
+            wanted[targets] = True
         order = shuffled_ids(key_of(self._keys.rings, cycle), np.arange(self.nodes))
         askers = self._asker_lists(np.flatnonzero(wanted & self.alive), order.astype(np.int32))
         new = self._each(
-            lambda block, hubs: self._renew(cycle, block, hubs, _peers_of(silent, block), askers),
+            lambda block, hubs: self._renew(cycle, block, hubs, peers_of(silent, block), askers),
             blocks,
             chosen,
         )
-        backward_targets = [contacts for _, contacts in chosen]
+        backward_targets = [targets for _, targets in chosen]
         traffic = [
             (CACHE_REQUEST, CACHE_REPLY, self._count_views()),
             (BACKWARD_REQUEST, BACKWARD_REPLY, self._count_askers(backward_targets, askers)),
         ]
         views = np.concatenate(self._allgather(np.concatenate(new)))
         np.copyto(self.views[:-1], views, where=self.alive[:-1, None])
+        if healing is not None:
+            healing.find_rivals(live_views, self.views, self.alive, silent)
+            compared = healing.traffic(comparisons, live_views, self.alive)
+            traffic.append((HUBS_REQUEST, HUBS_REPLY, compared))
         return traffic
 
     def _each(self, work: Callable[..., Any], *parts: Sequence[Any]) -> list[Any]:
@@ -279,10 +311,12 @@ class VectorizedElevator:
         nodes = self.unanswered.nodes
         peers = self.unanswered.peers
         last = self.unanswered.last
-        answers = now.alive[peers] & _is_in_view(now.views, nodes, peers)
+        answers = now.alive[peers] & is_in_view(now.views, nodes, peers)
         still = now.alive[nodes] & ~answers & (cycle - last <= self.settings.backward_age)
         for asked in self.asked:
-            still &= (asked.cycle <= last) | ~_is_in_view(asked.views, peers, nodes)
+            has_asked = is_in_view(asked.views, peers, nodes)
+            has_asked |= is_among(asked.comparisons, peers << 32 | nodes)
+            still &= (asked.cycle <= last) | ~has_asked
         return still
 
     def _answered_before(self, cycle: int, keys: np.ndarray) -> np.ndarray:
@@ -294,7 +328,7 @@ class VectorizedElevator:
         before = self.asked[-2]
         return (
             before.alive[peers]
-            & _is_in_view(before.views, nodes, peers)
+            & is_in_view(before.views, nodes, peers)
             & (self.born[nodes] < cycle)
         )
 
@@ -307,8 +341,33 @@ class VectorizedElevator:
             labels = streams.words(labels, column)
         return labels
 
-    def _select_hubs(self, block: np.ndarray, silent: np.ndarray, labels: np.ndarray) -> HubChoice:
-        """Choose the hubs of some nodes. silent: peers that they ignore, int32 [block, any]."""
+    def _deposed_hubs(self, silent: np.ndarray) -> dict[int, list[int]]:
+        """Return the hubs that yield in this cycle, each with its new hubs."""
+        if self._healing is None:
+            return {}
+
+        def recent_askers(nodes: np.ndarray) -> list[np.ndarray]:
+            lists = self._asker_lists(nodes, np.arange(self.nodes, dtype=np.int32), cycles=2)
+            return np.split(lists.ids, lists.begins[1:-1])
+
+        def silent_of(node: int) -> list[int]:
+            return list(peers_of(silent, np.array([node]))[0])
+
+        now = self.asked[-1]
+        return self._healing.deposed_hubs(now.comparisons, now.views, recent_askers, silent_of)
+
+    def _select_hubs(
+        self,
+        block: np.ndarray,
+        silent: np.ndarray,
+        labels: np.ndarray,
+        deposed: Mapping[int, list[int]],
+    ) -> HubChoice:
+        """Choose the hubs of some nodes.
+
+        - silent: peers that they ignore, int32 [block, any]
+        - deposed: see `_deposed_hubs`
+        """
         settings = self.settings
         answers = self._answering(block, silent)
         most = settings.view_size if settings.backward_contacts == ASK_VIEW else settings.hub_count
@@ -318,15 +377,24 @@ class VectorizedElevator:
             agreed &= ~(silent >= 0).any(axis=1)
         else:  # more ids than the hubs are needed, so all nodes must count
             agreed[:] = False
+        agreed &= ~np.isin(block, [*deposed])
         best[agreed, : settings.hub_count] = hubs[agreed]
         rest = np.flatnonzero(~agreed)
         best[rest] = most_frequent_ids(self._received_ids(answers[rest]), most, silent[rest])
-        contacts = (
+        if self._healing is not None:
+            nodes = block[rest]
+            views = self.asked[-1].views
+            leading = self._healing.backed_hubs(nodes, answers[rest], views, silent[rest])
+            for row in np.flatnonzero(np.isin(nodes, [*deposed])):
+                new_hubs = deposed[nodes[row]]
+                leading[row] = new_hubs + [-1] * (settings.hub_count - len(new_hubs))
+            best[rest] = preceded_by(leading, best[rest])
+        targets = (
             answers[:, : settings.view_size]
             if settings.backward_contacts == ASK_NEIGHBOURS
             else best
         )
-        return best[:, : settings.hub_count], np.sort(contacts, axis=1)
+        return best[:, : settings.hub_count], np.sort(targets, axis=1)
 
     def _answering(self, nodes: np.ndarray, silent: np.ndarray) -> np.ndarray:
         """Return whose views each node counts: int32 [nodes, any].
@@ -381,10 +449,11 @@ class VectorizedElevator:
 
     # New views.
 
-    def _asker_lists(self, nodes: np.ndarray, order: np.ndarray) -> AskerLists:
+    def _asker_lists(self, nodes: np.ndarray, order: np.ndarray, cycles: int = 0) -> AskerLists:
         """Return, for each of `nodes`, the nodes that have asked it.
 
-        order: all node ids, in the order in which the lists are sorted.
+        - order: all node ids, in the order in which the lists are sorted
+        - cycles: only so many of the last cycles count; 0: all that nodes remember
         """
         count = len(nodes)
         place = np.full(self.nodes + 1, count, np.int32)
@@ -394,10 +463,11 @@ class VectorizedElevator:
         ours = place < count
         small = count * self.nodes <= LARGEST_TABLE
         known: Any = np.zeros((count, self.nodes), bool) if small else np.empty(0, np.int64)
-        for asked, dropped in zip(self.asked, self.dropped, strict=True):
+        for asked, dropped in [*zip(self.asked, self.dropped, strict=True)][-cycles:]:
             slots = np.flatnonzero(ours[asked.views])
-            asking = slots // self.settings.view_size
-            wanted = asked.views.ravel()[slots]
+            comparisons = asked.comparisons[ours[asked.comparisons & 0xFFFFFFFF]]
+            asking = np.concatenate((slots // self.settings.view_size, comparisons >> 32))
+            wanted = np.concatenate((asked.views.ravel()[slots], comparisons & 0xFFFFFFFF))
             remembered = (wanted != asking) & (self.born[wanted] <= asked.cycle)
             if not remembered.all():
                 asking = asking[remembered]
@@ -425,7 +495,7 @@ class VectorizedElevator:
     ) -> np.ndarray:
         """Compute the new views of some nodes: int32 [block, view_size]. See ElevatorNode.renew."""
         size = self.settings.view_size
-        preferred, contacts = chosen
+        preferred, targets = chosen
         vacant = np.full((len(block), size - preferred.shape[1]), -1, np.int32)
         view = np.concatenate((preferred, vacant), axis=1)
         for source in (POOL, RECEIVED, ASKERS_OF_NODE):
@@ -434,7 +504,7 @@ class VectorizedElevator:
                 break
             nodes = block[short]
             if source == POOL:
-                totals, ids_at = self._pool(cycle, nodes, contacts[short], askers)
+                totals, ids_at = self._pool(cycle, nodes, targets[short], askers)
             elif source == RECEIVED:
                 totals, ids_at = self._frequent(nodes, silent[short])
             else:
@@ -454,13 +524,13 @@ class VectorizedElevator:
         return own.sizes[:-1], lambda rows, places: own.ids[own.begins[rows] + places]
 
     def _pool(
-        self, cycle: int, nodes: np.ndarray, contacts: np.ndarray, askers: AskerLists
+        self, cycle: int, nodes: np.ndarray, targets: np.ndarray, askers: AskerLists
     ) -> tuple[np.ndarray, At]:
         """Return `totals` and `ids_at` of `sample_rows` for the ids that `nodes` get from hubs."""
-        ring = askers.place[contacts]
+        ring = askers.place[targets]
         limit = self.settings.backward_limit
         sizes = askers.sizes[ring]
-        keys = streams.words(np.uint64(key_of(self._keys.windows, cycle)), contacts)
+        keys = streams.words(np.uint64(key_of(self._keys.windows, cycle)), targets)
         numbers = (streams.words(keys, nodes[:, None]) >> np.uint64(32)).astype(np.int64)
         starts = np.where(sizes > limit, numbers * sizes >> 32, 0)
         lengths = np.minimum(sizes, limit)
@@ -469,10 +539,10 @@ class VectorizedElevator:
         even = bool((lengths == limit).all())  # the usual case once hubs exist
 
         def ids_at(rows: np.ndarray, places: np.ndarray) -> np.ndarray:
-            contact = places // limit if even else (places[:, None] >= ends[rows]).sum(axis=1)
-            asker_list = ring[rows, contact]
-            size = sizes[rows, contact]
-            place = starts[rows, contact] + places - ends[rows, contact] + lengths[rows, contact]
+            target = places // limit if even else (places[:, None] >= ends[rows]).sum(axis=1)
+            asker_list = ring[rows, target]
+            size = sizes[rows, target]
+            place = starts[rows, target] + places - ends[rows, target] + lengths[rows, target]
             place -= np.where(place >= size, size, 0)
             return askers.ids[askers.begins[asker_list] + place]
 
@@ -521,10 +591,12 @@ class VectorizedElevator:
             answer_size=answer_size[:-1],
             answers=answered.sum(axis=1),
             ids=ids,
+            request_ids_out=np.zeros(self.nodes, np.int64),
+            request_ids_in=np.zeros(self.nodes, np.int64),
         )
 
-    def _count_askers(self, contacts: Sequence[np.ndarray], askers: AskerLists) -> Exchange:
-        asked = np.concatenate(contacts)
+    def _count_askers(self, targets: Sequence[np.ndarray], askers: AskerLists) -> Exchange:
+        asked = np.concatenate(targets)
         own_ids = np.arange(self.mine.start, self.mine.stop, dtype=np.int32)[:, None]
         asked = np.where(asked == own_ids, -1, asked)
         answer_size = np.minimum(askers.sizes[askers.place], self.settings.backward_limit)
@@ -544,6 +616,8 @@ class VectorizedElevator:
             answer_size=all_answer_sizes,
             answers=self._sums_by_node(answered),
             ids=self._sums_by_node(np.where(answered, answer_size[asked], 0)),
+            request_ids_out=np.zeros(self.nodes, np.int64),
+            request_ids_in=np.zeros(self.nodes, np.int64),
         )
 
     def _sums_by_node(self, rows: np.ndarray) -> np.ndarray:
@@ -551,22 +625,6 @@ class VectorizedElevator:
         sums = np.zeros(self.nodes, np.int64)
         sums[self.mine.start : self.mine.stop] = rows.sum(axis=1)
         return sums
-
-
-def _peers_of(keys: np.ndarray, block: np.ndarray) -> np.ndarray:
-    """Return the peers of consecutive nodes: int32 [block, any], padded with -1.
-
-    keys: as in `Unanswered`.
-    """
-    begin, end = np.searchsorted(keys, (block[0] << 32, block[-1] + 1 << 32))
-    rows = (keys[begin:end] >> 32) - block[0]
-    peers = (keys[begin:end] & 0xFFFFFFFF).astype(np.int32)
-    return table(rows, peers, len(block), missing=-1)
-
-
-def _is_in_view(views: np.ndarray, nodes: np.ndarray, peers: np.ndarray) -> np.ndarray:
-    """Whether the view of each node contains its peer."""
-    return (views[nodes] == peers[:, None]).any(axis=1)
 
 
 def _join(known: np.ndarray, rows: np.ndarray, columns: np.ndarray, small: bool) -> np.ndarray:
@@ -585,202 +643,3 @@ def _leave(known: np.ndarray, rows: np.ndarray, columns: np.ndarray, small: bool
         known[rows, columns] = False
         return known
     return np.setdiff1d(known, rows.astype(np.int64) << 32 | columns, assume_unique=True)
-
-
-# Rows of ids, one for each node. -1 means no id.
-
-
-PADDING = np.iinfo(np.int64).max
-
-At = Callable[[np.ndarray, np.ndarray], np.ndarray]
-"""Maps rows and positions, both int64 [any], to the ids there in the rows' lists: int32 [any]."""
-
-
-def sample_rows(
-    keys: np.ndarray,
-    tries: int,
-    totals: np.ndarray,
-    ids_at: At,
-    excluded: np.ndarray,
-    wanted: np.ndarray,
-) -> np.ndarray:
-    """Run `node.sample` for each row. Returns int32 [rows, max(wanted)], padded with -1.
-
-    - keys: random keys, uint64 [rows]
-    - tries: number of random places to try
-    - totals: lengths of the lists
-    - ids_at: returns ids of the lists
-    - excluded: ids to exclude, int32 [rows, any]
-    - wanted: number of ids for each row
-    """
-    sampled, rest = _in_one_step(keys, totals, ids_at, excluded, wanted)
-    if rest.size:
-        slow = _one_by_one(
-            keys[rest],
-            tries,
-            totals[rest],
-            lambda rows, places: ids_at(rest[rows], places),
-            excluded[rest],
-            wanted[rest],
-        )
-        sampled[rest, : slow.shape[1]] = slow
-    return sampled
-
-
-def _random_places(keys: np.ndarray, numbers: np.ndarray, totals: np.ndarray) -> np.ndarray:
-    """Return random places in lists of these lengths: int64."""
-    numbers = streams.words(keys, numbers) >> np.uint64(32)
-    return (numbers * totals.astype(np.uint64) >> np.uint64(32)).astype(np.int64)
-
-
-def _in_one_step(
-    keys: np.ndarray, totals: np.ndarray, ids_at: At, excluded: np.ndarray, wanted: np.ndarray
-) -> tuple[np.ndarray, np.ndarray]:
-    """For all rows at once, pick the ids at the first random places of each row's list.
-
-    Returns these ids and the rows that failed. A row fails if a picked id is repeated or excluded,
-    or if its list is too short. With many nodes this is rare.
-    """
-    most = int(wanted.max(initial=0))
-    rows = np.arange(len(keys))
-    sampled = np.full((len(keys), most), -1, np.int32)
-    good = wanted < totals
-    able = rows[good]
-    if able.size and most:
-        places = _random_places(keys[able][:, None], np.arange(most), totals[able][:, None])
-        ids = ids_at(np.repeat(able, most), places.ravel()).reshape(places.shape)
-        ids[np.arange(most) >= wanted[able][:, None]] = -1
-        ordered = np.sort(ids, axis=1)
-        fresh = ~((ordered[:, 1:] == ordered[:, :-1]) & (ordered[:, 1:] >= 0)).any(axis=1)
-        for column in excluded[able].T:
-            fresh &= ~((ids == column[:, None]) & (ids >= 0)).any(axis=1)
-        sampled[able[fresh]] = ids[fresh]
-        good[able] = fresh
-    return sampled, np.flatnonzero(~good & (wanted > 0) & (totals > 0))
-
-
-def _one_by_one(
-    keys: np.ndarray,
-    tries: int,
-    totals: np.ndarray,
-    ids_at: At,
-    excluded: np.ndarray,
-    wanted: np.ndarray,
-) -> np.ndarray:
-    """Do what `sample_rows` does, place by place, for rows that want ids and have lists."""
-    sampled = np.full((len(keys), int(wanted.max())), -1, np.int32)
-    have = np.zeros(len(keys), np.int64)
-    last = np.full(len(keys), -1)
-
-    def take(rows: np.ndarray) -> np.ndarray:
-        """Take the ids at the current places. Returns the rows that need more."""
-        ids = ids_at(rows, last[rows])
-        is_excluded = (excluded[rows] == ids[:, None]).any(axis=1)
-        is_repeated = (sampled[rows] == ids[:, None]).any(axis=1)
-        fresh = ~(is_excluded | is_repeated)
-        successful = rows[fresh]
-        sampled[successful, have[successful]] = ids[fresh]
-        have[successful] += 1
-        return rows[have[rows] < wanted[rows]]
-
-    drawing = np.flatnonzero(wanted < totals)
-    for number in range(tries):
-        if not drawing.size:
-            break
-        last[drawing] = _random_places(keys[drawing], np.array([number]), totals[drawing])
-        drawing = take(drawing)
-    waiting = np.flatnonzero(have < wanted)
-    step = 0
-    while waiting.size:
-        step += 1
-        last[waiting] = (last[waiting] + 1) % totals[waiting]
-        waiting = take(waiting)
-        waiting = waiting[totals[waiting] > step]
-    return sampled
-
-
-def distinct_ids(ids: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return row, id and count of each distinct id in each row, ascending.
-
-    ids: int32 [rows, width], each row ascending.
-    """
-    width = ids.shape[1]
-    starts = np.ones(ids.shape, bool)
-    np.not_equal(ids[:, 1:], ids[:, :-1], out=starts[:, 1:])
-    places = np.flatnonzero(starts)
-    counts = np.diff(places, append=ids.size)
-    distinct = ids.ravel()[places]
-    known = distinct >= 0
-    return places[known] // width, distinct[known], counts[known]
-
-
-def table(rows: np.ndarray, values: np.ndarray, count: int, missing: int) -> np.ndarray:
-    """Return values as a table with `count` rows, padded with `missing`. rows: ascending."""
-    counts = np.bincount(rows, minlength=count)
-    padded = np.full((count, int(counts.max(initial=0))), missing, values.dtype)
-    padded[rows, np.arange(len(rows)) - (np.cumsum(counts) - counts)[rows]] = values
-    return padded
-
-
-def most_frequent_ids(ids: np.ndarray, count: int, without: np.ndarray) -> np.ndarray:
-    """Return the `count` most frequent ids of each row: int32 [rows, count].
-
-    Ties go to the smaller id.
-
-    - ids: ascending in each row
-    - without: ids to ignore, int32 [rows, any]
-    """
-    most = count + without.shape[1]
-    scores = _scores(ids, most)
-    if most < scores.shape[1]:
-        scores = np.partition(scores, most, axis=1)[:, :most]
-    best = (scores & 0xFFFFFFFF).astype(np.int32)
-    for column in without.T:
-        scores[best == column[:, None]] = PADDING
-    scores.sort(axis=1)
-    frequent = np.full((len(ids), count), -1, np.int32)
-    scores = scores[:, :count]
-    frequent[:, : scores.shape[1]] = np.where(scores == PADDING, -1, scores & 0xFFFFFFFF)
-    return frequent
-
-
-def _scores(ids: np.ndarray, most: int) -> np.ndarray:
-    """Return a score for each id in each row: the more frequent the id, the smaller its score.
-
-    The result is int64 [rows, any], with the id in the lower 32 bits, padded with PADDING. Each row
-    has at least its `most` most frequent ids. In the first cycles most ids occur once in a row, and
-    only the smallest of these are needed.
-    """
-    width = ids.shape[1]
-    same = np.zeros((len(ids), width + 1), bool)  # whether an id equals the one before
-    np.equal(ids[:, 1:], ids[:, :-1], out=same[:, 1:-1])
-    same[:, 1:-1] &= ids[:, 1:] >= 0
-    begins = np.flatnonzero(~same[:, :-1] & same[:, 1:])
-    ends = np.flatnonzero(same[:, :-1] & ~same[:, 1:])
-    rows = begins // width
-    repeated = ids.ravel()[begins]
-    scores = table(rows, (width - (ends - begins + 1)) << 32 | repeated, len(ids), PADDING)
-    short = np.flatnonzero(np.bincount(rows, minlength=len(ids)) < most)
-    if not short.size:
-        return scores
-    # Add the smallest ids that occur once.
-    for first in (min(4 * most, width), width):
-        once = (ids[short, :first] >= 0) & ~same[short, :first] & ~same[short, 1 : first + 1]
-        if first == width or (once.sum(axis=1) >= most).all():
-            break
-    single = np.full((len(ids), once.shape[1]), PADDING)
-    single[short] = np.where(once, (width - 1) << 32 | ids[short, :first].astype(np.int64), PADDING)
-    return np.concatenate((scores, single), axis=1)
-
-
-def pushed_left(ids: np.ndarray, width: int) -> np.ndarray:
-    """Close the gaps (-1) in each row by moving its ids left. Returns int32 [rows, width]."""
-    gaps = ids < 0
-    torn = np.flatnonzero((gaps[:, :-1] & ~gaps[:, 1:]).any(axis=1))
-    if torn.size:
-        ids[torn] = np.take_along_axis(
-            ids[torn], np.argsort(gaps[torn], axis=1, kind="stable"), axis=1
-        )
-    if ids.shape[1] < width:
-        ids = np.pad(ids, ((0, 0), (0, width - ids.shape[1])), constant_values=-1)
-    return ids[:, :width]

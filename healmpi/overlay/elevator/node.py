@@ -13,13 +13,15 @@ start of the cycle:
 A node never sends a message to itself. If its view contains its own id, its own view counts as an
 answer. With `counts_itself`, its own view also counts in its first cycle and when peers are silent.
 
+This is the published protocol. By default a node also has the steps of healing.py.
+
 Simpler variants do not agree on hubs. With 1000 nodes and one hub, that is so if ties between ids
 are broken at random, or if `backward_age` is below 3. If nodes forget silent peers after one cycle,
 and half of all nodes crash, every second run lacks a hub for ever.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, fields
 from itertools import chain
 from typing import ClassVar
@@ -29,7 +31,9 @@ import numpy as np
 from healmpi import streams
 from healmpi.messages import ASKERS, VIEW, Kind, Message, kind, message_of, to_each
 from healmpi.node import Overlay
+from healmpi.overlay.elevator.healing import HEALING_KINDS, HUBS_REPLY, HUBS_REQUEST, Healing
 from healmpi.overlay.elevator.lift import GENERATORS, JAVA, successors
+from healmpi.overlay.sampling import key_of, random_numbers, sample, sample_numbers
 from healmpi.overlay.topology import view_size_option
 from healmpi.settings import Section, option
 from healmpi.state import Configured
@@ -135,6 +139,7 @@ class ElevatorNode(Overlay):
     - view: first view, distinct ids without the node itself
     - keys: random keys of the run
     - nodes: number of nodes in the run
+    - healing: keeps its hubs and finds other groups; None: the node is as published
 
     Attributes:
 
@@ -149,7 +154,7 @@ class ElevatorNode(Overlay):
 
     offsets: ClassVar[Sequence[int]] = (0, 2, 4)
     ticks: ClassVar[int] = 4
-    kinds: ClassVar[frozenset[Kind]] = frozenset(KINDS)
+    kinds: ClassVar[frozenset[Kind]] = frozenset((*KINDS, *HEALING_KINDS))
 
     __slots__ = (
         "_answered_before",
@@ -166,6 +171,7 @@ class ElevatorNode(Overlay):
         "answers",
         "backward",
         "confirmed",
+        "healing",
         "lifts",
         "node",
         "nodes",
@@ -195,6 +201,7 @@ class ElevatorNode(Overlay):
         view: Sequence[int],
         keys: RandomKeys,
         nodes: int = 0,
+        healing: Healing | None = None,
     ):
         if node in view or len(set(view)) != len(view):
             raise ValueError(
@@ -204,6 +211,7 @@ class ElevatorNode(Overlay):
         self.settings = settings
         self._keys = keys
         self.nodes = nodes
+        self.healing = healing
         self.lifts = True
         self.view: tuple[int, ...] = tuple(view)
         self.backward: dict[int, int] = {}
@@ -245,6 +253,8 @@ class ElevatorNode(Overlay):
     def confirmed_hubs(self) -> tuple[int, ...]:
         """Return the hubs that have confirmed their role, or all hubs if none has."""
         hubs = self.hubs()
+        if self.healing is not None and self.node in hubs:
+            hubs = tuple(hub for hub in hubs if hub != self.node)
         return tuple(hub for hub in hubs if hub in self.confirmed) or hubs
 
     def is_hub(self) -> bool:
@@ -264,7 +274,11 @@ class ElevatorNode(Overlay):
     def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:
         """Perform the step of the tick that is `offset` ticks after the start of the cycle."""
         if offset == 0:
-            return to_each(self.ask(cycle), CACHE_REQUEST, self.node, cycle, tick)
+            requests = to_each(self.ask(cycle), CACHE_REQUEST, self.node, cycle, tick)
+            if self.healing is not None:
+                targets = self.healing.ask(cycle, self.view)
+                requests += to_each(targets, HUBS_REQUEST, self.node, cycle, tick, self.hubs())
+            return requests
         if offset == 2:
             return to_each(self.select_hubs(), BACKWARD_REQUEST, self.node, self._cycle, tick)
         self.renew()
@@ -303,19 +317,30 @@ class ElevatorNode(Overlay):
             self.answers[self.node] = self.view
         hub_count = self.settings.hub_count
         asks = self.settings.backward_contacts
-        if asks == ASK_VIEW:
-            contacts = most_frequent(self._frequency(), self.settings.view_size)
-        else:
-            contacts = self._common_hubs() or most_frequent(self._frequency(), hub_count)
-        self._preferred = tuple(contacts[:hub_count])
+        targets = self._best_ids(self.settings.view_size if asks == ASK_VIEW else hub_count)
+        self._preferred = tuple(targets[:hub_count])
         if asks == ASK_NEIGHBOURS:
-            contacts = [peer for peer in self.view if peer in self.answers]
-        if self.node in contacts:
+            targets = [peer for peer in self.view if peer in self.answers]
+        if self.node in targets:
             self.pool[self.node] = self.some_askers(self._random_start(self.node, self._cycle))
-            contacts.remove(self.node)
+            targets.remove(self.node)
         self._counted = True
-        self._expected = len(contacts)
-        return contacts
+        self._expected = len(targets)
+        return targets
+
+    def _best_ids(self, count: int) -> list[int]:
+        """Return the `count` ids with the best claim to be hubs, the best first."""
+        best: list[int] = []
+        if self.healing is not None:
+            best = self.healing.leading_hubs(
+                self.answers, self.hubs(), self.backward, self._cycle, self._silent
+            )
+        elif count == self.settings.hub_count:
+            best = self._common_hubs()
+        if len(best) == count:
+            return best
+        frequent = most_frequent(self._frequency(), count)
+        return [*dict.fromkeys((*best, *frequent))][:count]
 
     def _silent_peers(self) -> frozenset[int]:
         """Return the peers to ignore in this cycle.
@@ -406,6 +431,9 @@ class ElevatorNode(Overlay):
         if any(peer != self.node for peer in view):
             self.view = tuple(view)
         self._preferred = ()
+        if self.healing is not None:
+            views = (self.answers[peer] for peer in self._asked if peer in self.answers)
+            self.healing.find_rivals(views, self.hubs(), self._silent)
 
     def _pooled_ids(self) -> list[Sequence[int]]:
         """Return the hubs' answers: lists of nodes that have contacted them."""
@@ -441,12 +469,25 @@ class ElevatorNode(Overlay):
                 replies.append(
                     message_of((BACKWARD_REPLY, node, source, asked_in, tick, askers, confirms))
                 )
-            elif asked_in == cycle:
-                self.pool[source] = payload
-                self._expected -= 1
-                if is_hub:
-                    self.confirmed.add(source)
+            elif message_kind == BACKWARD_REPLY:
+                if asked_in == cycle:
+                    self.pool[source] = payload
+                    self._expected -= 1
+                    if is_hub:
+                        self.confirmed.add(source)
+            elif message_kind == HUBS_REQUEST:
+                hubs = self.compare_hubs(source, asked_in, payload)
+                replies.append(message_of((HUBS_REPLY, node, source, asked_in, tick, hubs, 0)))
+            elif self.healing is not None:
+                self.healing.take_reply(source, payload)
         return replies
+
+    def compare_hubs(self, source: int, cycle: int, hubs: Sequence[int]) -> tuple[int, ...]:
+        """Handle a HUBS_REQUEST that was sent in this cycle. Returns the answer."""
+        self.backward[source] = cycle
+        if self.healing is not None:
+            self.healing.take_request(source, hubs)
+        return self.hubs()
 
     def _recent_askers(self) -> list[int]:
         """Return the nodes that have asked recently; forget the others."""
@@ -501,9 +542,7 @@ def most_frequent(frequency: Counter[int], count: int) -> list[int]:
     return [peer for _, peer in ranked[:count]]
 
 
-# Random choices. Each is computed from the seed, the cycle and the node that makes it, and not from
-# earlier choices. So the order in which nodes act does not matter, and the choices of a million
-# nodes can be computed in one step (arrays.py).
+# Random choices. Each is computed from the seed, the cycle and the node that makes it.
 
 
 LIVE, POOL, RECEIVED, ASKERS_OF_NODE = range(4)
@@ -539,66 +578,6 @@ class RandomKeys(Configured):
     @classmethod
     def of(cls, seed: int) -> RandomKeys:
         return cls(*(streams.whole(seed, f"elevator {use.name}") for use in fields(cls)))
-
-
-def key_of(key: int, *numbers: int) -> int:
-    """Derive a new key from `key` and some numbers, such as a cycle and a node."""
-    for number in numbers:
-        key = streams.word(key, number)
-    return key
-
-
-def keys_of(key: int, cycle: int, nodes: np.ndarray, number: int) -> np.ndarray:
-    """Return `key_of(key, cycle, node, number)` for many nodes: uint64 [nodes]."""
-    return streams.words(streams.words(np.uint64(key_of(key, cycle)), nodes), np.array([number]))
-
-
-def random_numbers(key: int, count: int) -> Iterator[int]:
-    """Yield `count` random numbers of 32 bits."""
-    for place in range(count):
-        yield streams.word(key, place) >> 32
-
-
-def sample_numbers(view_size: int) -> int:
-    """Return how many random numbers `sample` gets for a view."""
-    return 2 * view_size + 10
-
-
-def sample(
-    numbers: Iterable[int], lists: Sequence[Sequence[int]], excluded: Collection[int], count: int
-) -> list[int]:
-    """Return up to `count` distinct ids from some lists, none of them in `excluded`.
-
-    numbers: random numbers of 32 bits. Each selects a position in the concatenated lists; ids that
-    are excluded or already chosen are skipped. If too few ids are found, the search scans the lists
-    once from the last position, wrapping around. If `count` is at least the total length, it scans
-    them from the start and uses no random numbers.
-    """
-    total = sum(map(len, lists))
-    if count <= 0 or not total:
-        return []
-    chosen: dict[int, None] = {}  # a set that keeps its order
-    last = -1
-    if count < total:
-        for number in numbers:
-            last = number * total >> 32
-            place = last
-            for ids in lists:
-                if place < len(ids):
-                    peer = ids[place]
-                    break
-                place -= len(ids)
-            if peer not in excluded and peer not in chosen:
-                chosen[peer] = None
-                if len(chosen) == count:
-                    return [*chosen]
-    everything = [peer for ids in lists for peer in ids]
-    for peer in everything[last + 1 :] + everything[: last + 1]:
-        if peer not in excluded:
-            chosen[peer] = None
-            if len(chosen) == count:
-                break
-    return [*chosen]
 
 
 LOWER_HALF = np.uint64(2**32 - 1)

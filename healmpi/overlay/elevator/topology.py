@@ -1,7 +1,8 @@
 """Elevator: random views in which hubs emerge by preferential attachment.
 
 Source: arXiv 2406.07946, and M. A. Legheraba's PhD thesis, chapter 4. docs/algorithms.md explains
-the algorithm. Its step is computed in three ways, which give the same bits:
+the algorithm, and healing.py what healmpi adds to it. The step is computed in three ways, which
+give the same bits:
 
 - by messages: node.py in this folder
 - for all nodes of one process, without messages: `Elevator.advance_all`. With 100 nodes and a
@@ -27,6 +28,8 @@ import numpy as np
 from healmpi import streams
 from healmpi.messages import ASKERS, VIEW, Kind
 from healmpi.node import ALONE, HUBS, PEERS, Overlay
+from healmpi.overlay.contacts import contacts_key, draw_contacts
+from healmpi.overlay.elevator.healing import HEALING_KINDS, Healing
 from healmpi.overlay.elevator.lift import successors
 from healmpi.overlay.elevator.node import (
     BACKWARD_REPLY,
@@ -39,12 +42,8 @@ from healmpi.overlay.elevator.node import (
     ElevatorNode,
     ElevatorSettings,
     RandomKeys,
-    key_of,
-    keys_of,
-    random_numbers,
-    sample,
-    sample_numbers,
 )
+from healmpi.overlay.sampling import key_of, keys_of, random_numbers, sample, sample_numbers
 from healmpi.overlay.topology import (
     AlterIds,
     Start,
@@ -74,6 +73,8 @@ class Elevator(Topology):
     abundant: ClassVar[bool] = True
     ticks: ClassVar[int] = ElevatorNode.ticks
     kinds: ClassVar[tuple[Kind, ...]] = KINDS
+    can_heal: ClassVar[bool] = True
+    healing_kinds: ClassVar[tuple[Kind, ...]] = HEALING_KINDS
 
     @classmethod
     def resolve(cls, settings: ElevatorSettings, nodes: int) -> ElevatorSettings:
@@ -102,6 +103,7 @@ class Elevator(Topology):
         self.view_size = settings.view_size
         self.hubs_wanted = settings.hub_count
         self._keys = RandomKeys.of(seed)
+        self._contacts_key = contacts_key(seed)
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
         if needs == HUBS:
@@ -110,10 +112,13 @@ class Elevator(Topology):
 
     def overlay(self, start: Start) -> Overlay:
         key = key_of(self._keys.picks, start.cycle, start.node, LIVE)
-        known = start.known if isinstance(start.known, Sequence) else sorted(start.known)
         numbers = random_numbers(key, sample_numbers(self.view_size))
-        view = sample(numbers, [known], (start.node,), self.view_size)
-        return ElevatorNode(start.node, self.settings, view, self._keys, self.nodes)
+        view = sample(numbers, [start.sorted_known], (start.node,), self.view_size)
+        healing = None
+        if self.heals:
+            contacts = draw_contacts(self._contacts_key, start)
+            healing = Healing(start.node, contacts, self.settings.hub_count)
+        return ElevatorNode(start.node, self.settings, view, self._keys, self.nodes, healing)
 
     def vectorized(
         self, hosted: range, allgather: Callable[[Any], list[Any]], first_cycle: int, threads: int
@@ -121,7 +126,14 @@ class Elevator(Topology):
         from healmpi.overlay.elevator.arrays import VectorizedElevator
 
         return VectorizedElevator(
-            self.settings, self.nodes, self.seed, hosted, allgather, first_cycle, threads
+            self.settings,
+            self.nodes,
+            self.seed,
+            hosted,
+            allgather,
+            first_cycle,
+            threads,
+            self.heals,
         )
 
     def hubs_after_lift(self, hubs: Sequence[int]) -> Sequence[int]:
@@ -157,6 +169,7 @@ class Elevator(Topology):
         """
         views = {node: overlay.view for node, overlay in overlays.items()}
         backward = {node: overlay.backward for node, overlay in overlays.items()}
+        comparisons = _Comparisons(overlays, cycle, altered_answers) if self.heals else None
         requests = []
         sizes = []
         for node, overlay in overlays.items():
@@ -171,6 +184,10 @@ class Elevator(Topology):
                     answers[peer] = altered_answers[peer](VIEW, views[peer])
             overlay.answers.update(answers)
             sizes += [len(answers[peer]) if peer in answers else -1 for peer in asked]
+            if comparisons is not None:
+                comparisons.answer(node)
+        if comparisons is not None:
+            comparisons.count(tally)
         source, target = _pairs(_ids_of(overlays), requests)
         kinds = CACHE_REQUEST, CACHE_REPLY
         count_requests(tally, kinds, source, target, ids=0, answer_ids=np.array(sizes, np.int64))
@@ -216,6 +233,51 @@ class Elevator(Topology):
         numbers_by_node = (streams.words(keys[:, None], places) >> np.uint64(32)).tolist()
         for overlay, numbers in zip(overlays.values(), numbers_by_node, strict=True):
             overlay.renew(numbers)
+
+
+class _Comparisons:
+    """The HUBS_REQUESTs of a cycle and their answers, without messages.
+
+    Byzantine nodes draw random numbers for what they send. So the order is that of messages: first
+    all requests, then the answers to one node after another.
+    """
+
+    def __init__(
+        self,
+        overlays: Mapping[int, ElevatorNode],
+        cycle: int,
+        altered_answers: Mapping[int, AlterIds],
+    ):
+        self._overlays = overlays
+        self._cycle = cycle
+        self._altered = altered_answers
+        self._requests: dict[int, list[tuple[int, tuple[int, ...]]]] = {}
+        for node, overlay in overlays.items():
+            assert overlay.healing is not None
+            targets = overlay.healing.ask(cycle, overlay.view)
+            self._requests[node] = [(peer, self._sent(node, overlay.hubs())) for peer in targets]
+        # For each request: sender, receiver, its ids, and those of the answer or -1.
+        self._sizes: list[tuple[int, int, int, int]] = []
+
+    def _sent(self, node: int, hubs: tuple[int, ...]) -> tuple[int, ...]:
+        return self._altered[node](VIEW, hubs) if node in self._altered else hubs
+
+    def answer(self, node: int) -> None:
+        """Deliver the requests of a node, and their answers."""
+        healing = self._overlays[node].healing
+        assert healing is not None
+        for peer, hubs in self._requests[node]:
+            size = -1
+            if peer in self._overlays:
+                reply = self._sent(peer, self._overlays[peer].compare_hubs(node, self._cycle, hubs))
+                healing.take_reply(peer, reply)
+                size = len(reply)
+            self._sizes.append((node, peer, len(hubs), size))
+
+    def count(self, tally: Tally) -> None:
+        """Count the messages that would have been sent."""
+        source, target, ids, answer_ids = np.array(self._sizes, np.int64).reshape(-1, 4).T
+        count_requests(tally, HEALING_KINDS, source, target, ids, answer_ids)
 
 
 def _ids_of(overlays: Mapping[int, ElevatorNode]) -> np.ndarray:

@@ -351,7 +351,7 @@ def test_a_change_of_any_byte_of_an_index_is_noticed(tmp_path):
     "change",
     [
         {"step": 0}, {"cycle": 9}, {"ranks": 0}, {"ranks": 3}, {"step": 4.0}, {"step": True}, {"run_id": None}, {"sources": []},
-        {"sources": {"a": 1}}, {"states": ["x", "y"]}, {"states": "xy"}, {"more": 1}, {"step": "4"}, {"version": 9},
+        {"sources": {"a": 1}}, {"states": ["x", "y"]}, {"states": "xy"}, {"more": 1}, {"step": "4"}, {"version": 10},
         {"config": "[]"}, {"config": "{"}, {"computation": "1"},
     ],
     ids=str,
@@ -416,7 +416,7 @@ def test_a_checkpoint_of_an_earlier_version_is_rejected_as_such(tmp_path):
     )
     with pytest.raises(
         Unusable,
-        match=r"of an earlier version of healmpi: its format is 2, and this version reads 3 to 8; --force starts again",
+        match=r"of an earlier version of healmpi: its format is 2, and this version reads 3 to 9; --force starts again",
     ):
         checkpoint.find(PartsFolder(tmp_path / "x.h5"))
 

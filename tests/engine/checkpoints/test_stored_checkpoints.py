@@ -44,6 +44,9 @@ CORRECTED = dict.fromkeys(FAST_RUNS, 7) | {
 }
 """Runs that a correction concerns, with the first version of the computation that has it."""
 
+SPARED = {"diloco-standby": 12}
+"""The same for runs that a correction may concern, but in which its case does not occur."""
+
 
 def contents(archive: Path) -> dict:
     with tarfile.open(archive) as packed:
@@ -234,7 +237,8 @@ def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(
     np.testing.assert_allclose(found["loss"], stored["loss"], rtol=1e-4)
     assert conclusion_of(out)[0] == []
     with h5py.File(out) as file:
-        assert "computed_differently" not in file["provenance"].attrs
+        says_so = "computed_differently" in file["provenance"].attrs
+    assert says_so == (STORED[name]["computation"] < SPARED.get(run, 0))
     if this_torch == STORED[name]["probe"]:  # on other processors torch gives other last bits
         for table in LEARNT:
             assert found["tables"][table] == stored["tables"][table], table

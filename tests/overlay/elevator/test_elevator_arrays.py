@@ -8,6 +8,7 @@ import pytest
 
 from healmpi.overlay.elevator import arrays
 from healmpi.overlay.elevator.node import ElevatorSettings
+from healmpi.overlay.elevator.rows import pushed_left
 from healmpi.overlay.elevator.topology import Elevator
 from healmpi.overlay.topology import Start
 from healmpi.settings import UsageError
@@ -27,7 +28,7 @@ def cycle_by_messages(live, cycle):
             counts[message.kind, "out"][message.source] += 1
             counts[message.kind, "ids out"][message.source] += size
             counts[message.kind, "in" if message.target in live else "lost"][message.target] += 1
-            counts[message.kind, "ids in"][message.target] += size
+            counts[message.kind, "ids in"][message.target] += size * (message.target in live)
         sent = []
         for node, overlay in live.items():
             sent += overlay.receive(tick, inboxes[node])
@@ -43,6 +44,8 @@ def assert_same_cycle(vectorized, live, cycle):
             (request, "out"): traffic.out,
             (request, "in"): traffic.came,
             (request, "lost"): traffic.lost,
+            (request, "ids out"): traffic.request_ids_out,
+            (request, "ids in"): traffic.request_ids_in,
             (answer, "in"): traffic.answers,
             (answer, "ids in"): traffic.ids,
             (answer, "ids out"): traffic.came * traffic.answer_size,
@@ -59,6 +62,7 @@ def assert_same_cycle(vectorized, live, cycle):
     ]
 
 
+@pytest.mark.parametrize("heals", [False, True])
 @pytest.mark.parametrize("as_if_large", [False, True])
 @pytest.mark.parametrize(
     "settings",
@@ -72,7 +76,7 @@ def assert_same_cycle(vectorized, live, cycle):
     ],
 )
 def test_arrays_follow_the_nodes_through_crashes_churn_and_checkpoints(
-    settings, as_if_large, monkeypatch
+    settings, as_if_large, heals, monkeypatch
 ):
     if as_if_large:
         monkeypatch.setattr(arrays, "LARGEST_TABLE", 0)
@@ -80,6 +84,7 @@ def test_arrays_follow_the_nodes_through_crashes_churn_and_checkpoints(
     seed = threads = 2 if as_if_large else 1
     rng = random.Random(seed)
     elevator = Elevator(settings, NODES, seed)
+    elevator.heals = heals
 
     def new_arrays():
         return elevator.vectorized(range(NODES), lambda own: [own], 1, threads)
@@ -94,7 +99,9 @@ def test_arrays_follow_the_nodes_through_crashes_churn_and_checkpoints(
                 vectorized.alive[node] = False
         if cycle in (4, 7, 11):
             newcomers = sorted(rng.sample([*live], 3))
-            live |= {node: elevator.overlay(Start(node, [*live], cycle, rng)) for node in newcomers}
+            down = [node for node in range(NODES) if node not in live]
+            starts = [Start(node, [*live], cycle, rng, down=down) for node in newcomers]
+            live |= {start.node: elevator.overlay(start) for start in starts}
             vectorized.introduce(np.array(newcomers), cycle)
         if cycle == 8:
             state = vectorized.state()
@@ -105,7 +112,7 @@ def test_arrays_follow_the_nodes_through_crashes_churn_and_checkpoints(
 
 def test_gaps_are_closed_in_order_and_rows_are_padded():
     ids = np.array([[-1, 7, -1, 0], [3, 2, 1, -1]])
-    assert arrays.pushed_left(ids, 5).tolist() == [[7, 0, -1, -1, -1], [3, 2, 1, -1, -1]]
+    assert pushed_left(ids, 5).tolist() == [[7, 0, -1, -1, -1], [3, 2, 1, -1, -1]]
 
 
 @pytest.mark.parametrize(

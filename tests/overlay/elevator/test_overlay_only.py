@@ -28,16 +28,18 @@ FIRST_CYCLE = -1
 class Both:
     """The same nodes, as objects and as arrays."""
 
-    def __init__(self, seed: int, nodes: int, settings: ElevatorSettings):
+    def __init__(self, seed: int, nodes: int, settings: ElevatorSettings, heals: bool):
         self.nodes, self.live = nodes, set(range(nodes))
         self.elevator = Elevator(settings, nodes, seed)
+        self.elevator.heals = heals
         self.ones = {node: self._new(node, range(nodes), FIRST_CYCLE) for node in range(nodes)}
         self.crowd = VectorizedElevator(
-            settings, nodes, seed, range(nodes), lambda mine: [mine], FIRST_CYCLE
+            settings, nodes, seed, range(nodes), lambda mine: [mine], FIRST_CYCLE, heals=heals
         )
 
     def _new(self, node: int, known, cycle: int):
-        return self.elevator.overlay(Start(node, known, cycle, random.Random(0)))
+        down = [other for other in range(self.nodes) if other not in known]
+        return self.elevator.overlay(Start(node, known, cycle, random.Random(0), down=down))
 
     def crash(self, nodes: list[int]) -> None:
         self.live -= set(nodes)
@@ -95,7 +97,9 @@ def test_arrays_give_the_same_views_and_traffic_as_nodes(data):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(arrays, "LARGEST_TABLE", chance.choice((0, 2**25)))
         patch.setattr(arrays, "NODES_PER_BLOCK", chance.choice((7, 2**12)))
-        both = Both(chance.randrange(10**6), nodes, options)
+        both = Both(
+            chance.randrange(10**6), nodes, options, data.draw(st.booleans(), label="heals")
+        )
         for cycle in range(FIRST_CYCLE, 13):
             if chance.random() < 0.3 and len(both.live) > 3:
                 both.crash(chance.sample(sorted(both.live), chance.randint(1, len(both.live) // 3)))
@@ -111,8 +115,25 @@ def test_arrays_give_the_same_views_and_traffic_as_nodes(data):
             both.advance(cycle)
 
 
-def test_a_thousand_nodes_agree_with_arrays_after_the_crash_of_all_hubs():
-    both = Both(1, 1000, ElevatorSettings(view_size=20, hub_count=10))
+@pytest.mark.parametrize(("view_size", "hub_count"), [(10, 5), (10, 1), (3, 3)])
+def test_two_groups_on_arrays_become_one_as_those_of_nodes_do(view_size, hub_count):
+    both = Both(1, 30, ElevatorSettings(view_size, hub_count), heals=True)
+    for node, overlay in both.ones.items():
+        group = range(15) if node < 15 else range(15, 30)
+        others = [peer for peer in group[hub_count:] if peer != node]
+        overlay.view = (*group[:hub_count], *others[: view_size - hub_count])
+        both.crowd.views[node] = overlay.view
+    for cycle in range(FIRST_CYCLE, 12):
+        both.advance(cycle)
+    assert both.crowd.hubs().sum() == hub_count
+    assert {*map(frozenset, both.crowd.views[:-1, :hub_count].tolist())} == {
+        frozenset(np.flatnonzero(both.crowd.hubs()).tolist())
+    }
+
+
+@pytest.mark.parametrize("heals", [False, True])
+def test_a_thousand_nodes_agree_with_arrays_after_the_crash_of_all_hubs(heals):
+    both = Both(1, 1000, ElevatorSettings(view_size=20, hub_count=10), heals)
     for cycle in range(1, 16):
         if cycle == 9:
             both.crash(np.flatnonzero(both.crowd.hubs()).tolist())

@@ -89,7 +89,7 @@ RUNS = {
     "real-time": [*BASE, "run.algorithm=federated", "run.cycles=12", "clock.kind=realtime", "clock.period_s=0.3"],
     "heal+-ledger": [*BASE, *FAULTS, "run.algorithm=heal+", "ledger.kind=log"],
     # Two classes have changes of equal size, among which a processor's last bits would choose.
-    "heal-diloco-topk": [*BASE, *BUSY, "run.algorithm=heal-diloco", "rule.codec=topk", "data.classes=3"],
+    "heal-diloco-topk": [*BASE, *BUSY, "run.algorithm=heal-diloco", "rule.codec=topk", "data.classes=3", "topology.heals=false"],
     **{name: [*BASE, *BUSY, f"run.algorithm={name}"] for name in ("noloco", "gasloc", "sparta")},
     "fedavg-yogi": [*BASE, "run.algorithm=fedavg", "rule.outer=yogi", "rule.outer_correction=adam"],
     "allreduce": [*BASE, *FAULTS, *BUSY, "run.algorithm=allreduce", "rule.outer=nesterov"],

@@ -303,9 +303,11 @@ _WITHOUT_REQUESTS = {
 
 
 def _from_8(host: State, run: Run) -> State:
-    """Fill in what a state lacks. One of this release stays as it is."""
+    """Fill in what a state lacks. Releases 0.4.0 to 0.7.0 have written this format."""
     if "overlay" in host:
-        return host
+        # Its nodes have compared no hubs.
+        asked = [(*fields, np.empty(0, np.int64)) for fields in host["overlay"]["asked"]]
+        return host | {"overlay": host["overlay"] | {"asked": asked}}
     if "facts_of_death" in host:
         return {"restarts": {}, "newcomers": {}} | host
     for state in _states_of_nodes(host):
@@ -314,6 +316,10 @@ def _from_8(host: State, run: Run) -> State:
             state["own"] = _WITHOUT_REQUESTS | {"_sent_parts": {}} | own
         elif {"_echoes", "_notices"} <= own.keys():  # the probes of heal-fast
             own.setdefault("_cycles", {})
+        elif {"backward", "_unanswered"} <= own.keys():  # Elevator
+            own["healing"] = None
+        elif {"entries", "_rng", "size"} <= own.keys():  # Newscast
+            own["search"] = None
         elif _is_fedbuff(state) and (first_cycle := own.pop("_whole_from", 0)):
             _replace_sent_buffers(host, own, first_cycle, run)
     if "schedule" in host:
