@@ -5,7 +5,7 @@
     last        adopt the answer, or keep the local model
 
 A client that does not take part in a round (participation.py) requests the server's model instead
-of training.
+of training. With `hubs_train` the server trains too, and takes the result like a client's.
 
 Each change of the server's model is a new version, and clients report the version on which they
 have trained. A model's staleness is the difference between that version and the current one.
@@ -20,6 +20,7 @@ import numpy as np
 
 from healmpi.algorithms.averaging import mean_of_buffers, with_buffers
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL
+from healmpi.algorithms.heal.settings import hubs_train_option
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_option
 from healmpi.messages import MODEL, Kind, Message
 from healmpi.node import HUBS, NEVER, Action, Rule, Setup, Train, Trained
@@ -38,6 +39,9 @@ class AsynchronousServer(Rule):
     ticks: ClassVar[int] = 2
     asynchronous: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False
+
+    _own_version: int | None = None
+    """While the server trains: the version with which it has begun."""
 
     @classmethod
     def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
@@ -70,17 +74,24 @@ class AsynchronousServer(Rule):
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
         self._cycle = cycle
-        if self.overlay.is_hub():
+        is_server = self.overlay.is_hub()
+        if is_server and not self.settings.hubs_train:
             return []
         self.start = self.model
-        if self.sends_updates:
+        self._own_version = self.version if is_server else None
+        if self.sends_updates or is_server:
             self.record_discarded(tick)
-        if self.takes_part(cycle):
+        if is_server or self.takes_part(cycle):
             return [Train(self.model)]
         return self._turn_to_server(tick, MODEL_REQUEST, None)
 
     def trained(self, event: Trained) -> list[Action]:
-        """Client: send the result to the server, and wait for its model."""
+        """Client: send the result to the server, and wait for its model. Server: use it."""
+        if self._own_version is not None:
+            own = Message(MODEL, self.node, self.node, self._cycle, event.tick)
+            own = own._replace(payload=self.offered(event.model), number=self._own_version)
+            self._use(event.tick, own)
+            return []
         self.model = event.model
         return self._turn_to_server(event.tick, MODEL, self.offered(event.model))
 
@@ -96,9 +107,8 @@ class AsynchronousServer(Rule):
         answers: list[Action] = []
         for message in messages:
             if message.kind in (MODEL, MODEL_REQUEST) and self.overlay.is_hub():
-                if message.kind == MODEL and self.average.takes(message.payload):
-                    self.take(message.payload, self.version - message.number)
-                    self.record_update(tick, self._cycle, [message])
+                if message.kind == MODEL:
+                    self._use(tick, message)
                 answers.append(
                     Message(
                         GLOBAL_MODEL,
@@ -119,6 +129,12 @@ class AsynchronousServer(Rule):
                     self.record_update(tick, self._cycle, [message])
                     self.record_discarded(tick)
         return answers
+
+    def _use(self, tick: int, message: Message) -> None:
+        """Server: take the vector of a MODEL, unless the average refuses it."""
+        if self.average.takes(message.payload):
+            self.take(message.payload, self.version - message.number)
+            self.record_update(tick, self._cycle, [message])
 
     def alarm(self, tick: int) -> list[Action]:
         """Continue with the local model, because no answer has arrived."""
@@ -145,6 +161,7 @@ class FedAsyncSettings(Section):
         high=100.0,
     )
     participation: float = participation_option()
+    hubs_train: bool = hubs_train_option()
 
 
 class FedAsync(AsynchronousServer):
@@ -175,6 +192,7 @@ class FedBuffSettings(Section):
     )
     server_rate: float = option(1.0, "FedBuff's global learning rate.", above=0.0, high=1e3)
     participation: float = participation_option()
+    hubs_train: bool = hubs_train_option()
 
 
 class FedBuff(AsynchronousServer):

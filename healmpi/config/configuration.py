@@ -197,7 +197,10 @@ class Config:
         """
         given = {title: table_of(section) for title, section in self.chosen.given.items()}
         table = stored_options.with_values(given, {"run.nodes": self.run.nodes, **values})
-        return self._with(sections_of(table, SECTIONS), None, self.chosen.local).resolve()
+        # While the copy is resolved, the values count as set, so that no automatic one wins.
+        settled = self.given | {name for name in values if name.endswith(".hubs_train")}
+        copy = Config(sections_of(table, SECTIONS), None, self._folder, self.chosen.local, settled)
+        return dataclasses.replace(copy.resolve(), given=self.given)
 
     def fault_events(self) -> tuple[Any, ...]:
         """The entries of the fault plan."""

@@ -81,6 +81,10 @@ class Identity:
     def differing(self, there: Identity) -> dict[str, Any]:
         """The options with an effect that have other values in another run, with those values."""
         mine, theirs = by_name(self.config), by_name(there.config)
+        # A custom rule may have inherited an option that the other run is too old to have.
+        for name, first in stored_options.first_defaults()["rule"].items():
+            if f"rule.options.{name}" in mine:
+                theirs.setdefault(f"rule.options.{name}", first)
         names = (name for name in mine | theirs if name not in self.unused)
         return {name: theirs.get(name) for name in names if mine.get(name) != theirs.get(name)}
 

@@ -53,6 +53,16 @@ def weighting_option() -> Any:
     )
 
 
+def hubs_train_option() -> Any:
+    """Return the option `rule.hubs_train`."""
+    return option(
+        False,
+        "Whether hubs and servers also train, and include their own model in the average. In the "
+        "publications they do not, so their samples are not used. It is true by default where "
+        "nodes have their own data (data.partition = 'natural').",
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class HealSettings(Section):
     """Options of HEAL's rule."""
@@ -74,11 +84,7 @@ class HealSettings(Section):
         low=0,
         high=MOST_ATTEMPTS,
     )
-    hubs_train: bool = option(
-        False,
-        "Whether hubs and servers also train, and include their own model in the "
-        "average. In the publications they do not, so their samples are not used.",
-    )
+    hubs_train: bool = hubs_train_option()
     newcomers_ask: bool = option(
         False,
         "Whether a node that joins during the run (churn) first requests the global model. "
@@ -156,10 +162,9 @@ def resolved(settings: HealSettings, topology: Any) -> HealSettings:
         raise settings.refusal("outer", f"expected {NONE!r} with rule.control_variates: {why}")
     if settings.hubs_train and settings.control_variates and settings.participation < 1.0:
         why = "SCAFFOLD with partial participation does not support hubs that train"
-        raise settings.refusal(
-            "hubs_train",
-            f"expected false with rule.control_variates and rule.participation below 1: {why}",
-        )
+        allowed = "expected false with rule.control_variates and rule.participation below 1"
+        cure = "set it so if the samples of hubs may stay unused"
+        raise settings.refusal("hubs_train", f"{allowed}: {why}; {cure}")
     return settings
 
 

@@ -6,7 +6,7 @@ from typing import Any
 
 from healmpi.algorithms.heal.settings import HealSettings
 from healmpi.config.catalogue import Chosen, imported_files
-from healmpi.config.protocol.catalogue import ChosenProtocol
+from healmpi.config.protocol.catalogue import Choice, ChosenProtocol
 from healmpi.config.protocol.checks import check_learner
 from healmpi.config.protocol.configuration import DEFAULT_NODES as DEFAULT_NODES
 from healmpi.config.protocol.configuration import count_nodes, resolve_protocol
@@ -57,6 +57,8 @@ def resolve(
         draft.set("run", cycles=defaults_of(SECTIONS["run"])["cycles"])
 
     protocol = resolve_protocol(draft, choice)
+    if _must_train_hubs(draft, protocol, given):
+        protocol = _with_hubs_that_train(draft, choice)
     run_s = draft.sections["run"].seconds
     draft.set("faults", cycle_s=plan.cycle_s_of(draft.sections["faults"], run_s, given))
     faults = draft.sections["faults"]
@@ -99,6 +101,23 @@ def resolve(
         local.check(draft, chosen)
     check_combination(draft, nodes, chosen)
     return draft.sections, chosen
+
+
+def _must_train_hubs(draft: Draft, protocol: ChosenProtocol, given: Collection[str]) -> bool:
+    """Whether hubs would hold samples of owners, and by default never train on them."""
+    if getattr(protocol.rule_settings, "hubs_train", True):
+        return False
+    is_chosen = "rule.hubs_train" in given or "rule.options.hubs_train" in given
+    return not is_chosen and bool(partition_choice(draft).chosen.needs_owners)
+
+
+def _with_hubs_that_train(draft: Draft, topology: Choice) -> ChosenProtocol:
+    """Resolve the protocol again, with `hubs_train`. Raises UsageError."""
+    if draft.choices["rule"].own:
+        draft.set("rule", options=draft.sections["rule"].options | {"hubs_train": True})
+    else:
+        draft.set("rule", hubs_train=True)
+    return resolve_protocol(draft, topology)
 
 
 def _takes_new_ids(draft: Draft, protocol: ChosenProtocol) -> bool:
