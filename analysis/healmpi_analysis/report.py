@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pandas as pd
 
-from healmpi_analysis import escaping, page, run_list, sections
+from healmpi_analysis import escaping, healed, page, run_list, sections
 from healmpi_analysis.caveats import caveats_on
 from healmpi_analysis.contest import tables as contest_tables
 from healmpi_analysis.contest.results import contest_of
@@ -155,6 +155,7 @@ class _Writer:
         runs = run_table(reading.records, labels)
         cells = {result.task.name: result.cells.values() for result in self._results}
         tables = [paired_texts.table(self._comparisons), answer_table(cells)]
+        tables.append(healed.table([one for result in self._results for one in result.settings]))
         if self._wanted.asks(ALL):
             tables += all_tables(self._groups, _distances(self._used))
         tables = [table for table in tables if len(table.frame)]

@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from healmpi_analysis import metrics, page, verdict_rules, verdicts
+from healmpi_analysis import healed, metrics, page, verdict_rules, verdicts
 from healmpi_analysis.caveats import caveats_on
 from healmpi_analysis.contest import tables as contest_tables
 from healmpi_analysis.contest.results import Contest
@@ -32,11 +32,11 @@ HEADINGS = {
     "survive": "Which algorithms survive the faults?",
     "cost": "What does it cost?",
     HUBS: "Who is hub, and who takes over?",
-    "heal": "How fast do they recover?",
+    "heal": "Do they heal, and how fast?",
     "machine": "Can the measured times be trusted?",
     ALL: "All tables",
 }
-USUAL = (PAIRED, FIRST, "survive", "cost", ALL)
+USUAL = (PAIRED, FIRST, "survive", "cost", "heal", ALL)
 """The questions of a report for which none were named. Those without an answer are left out."""
 
 NEEDS = {
@@ -237,9 +237,14 @@ def cost(results: Sequence[Result]) -> str:
 
 
 def recovery(results: Sequence[Result]) -> str:
-    return _with_figures(
-        "heal", results, lambda result: matrices.recovery(result.settings, result.cells)
-    )
+    """Return how soon the overlay has healed, and how soon the score is back."""
+
+    def of_task(result: Result) -> str:
+        tables = healed.table(result.settings), matrices.recovery(result.settings, result.cells)
+        shown = "".join(page.matrix(table) for table in tables if table.shown)
+        return shown + page.pictures(result.figures.get("heal", ()))
+
+    return _by_task(results, of_task)
 
 
 def machine(groups: Sequence[Group], results: Sequence[Result]) -> str:

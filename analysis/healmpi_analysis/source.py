@@ -39,6 +39,9 @@ BLOCK_BYTES = 32 * 1024 * 1024
 EPSILONS = ("epsilon", "epsilon_global")
 """Figures of merit of private runs. They are read, since it takes Opacus to compute them."""
 
+HEALING = ("cycles_after_faults", "healed", "cycles_to_heal", "seconds_to_heal")
+"""Figures of merit about the overlay after the last fault."""
+
 RANK_FACTS = (
     "state", "first_node", "node_count", "cycles", "host", "wall_s", "startup_s", "tail_s", "cpu_capability", "cores", "threads", "binding",
     "incident",
@@ -97,6 +100,7 @@ class Facts:
     run_id: identifies this execution; empty if unknown.
     scores: the scores of its task, the main one first.
     epsilons: the figures of merit in EPSILONS that it has; empty for parts.
+    healing: the same for HEALING.
     """
 
     path: Path
@@ -118,6 +122,7 @@ class Facts:
     run_id: str = ""
     scores: tuple[StoredScore, ...] = (ACCURACY,)
     epsilons: dict[str, float] = field(default_factory=dict)
+    healing: dict[str, float] = field(default_factory=dict)
 
     @property
     def goals(self) -> tuple[str, ...]:
@@ -287,6 +292,7 @@ def _facts(path: Path, root: Upgraded | Joined) -> Facts:
         run_id=text(attrs["run_id"]),
         scores=tuple(map(_printable_score, scores_of(cycles))),
         epsilons={name: float(summary[name][()]) for name in EPSILONS if name in summary},
+        healing={name: float(summary[name][()]) for name in HEALING if name in summary},
         config=printable(config),
         config_hash=stored_options.config_hash(config),
     )

@@ -252,7 +252,13 @@ def _table(score: str, goals: Sequence[str], rows: Sequence[Row]) -> str:
 
 
 def _troubles(row: Row) -> Sequence[tuple[int, str]]:
-    return (row.failed, "FAILED"), (row.invalid, "INVALID"), (row.elsewhere, "running elsewhere")
+    not_healed = sum(figures.get("healed") == 0 for _, figures in row.of_runs)
+    return (
+        (row.failed, "FAILED"),
+        (row.invalid, "INVALID"),
+        (row.elsewhere, "running elsewhere"),
+        (not_healed, "not healed"),
+    )
 
 
 def _cells(row: Row) -> list[str]:

@@ -20,6 +20,7 @@ from healmpi.config.configuration import Config
 from healmpi.config.sections import LOCKSTEP
 from healmpi.engine import goal, spending
 from healmpi.engine.audit import Recomputed
+from healmpi.engine.cohesion import Cohesion
 from healmpi.engine.driver import Context
 from healmpi.engine.recorder import (
     EVALUATION,
@@ -129,6 +130,7 @@ class EndOfCycle(ABC):
         self._checksums: dict[int, int] = {}
         self._labels_of: dict[int, np.ndarray] = {}
         self._common_hubs = -1
+        self._cohesion = Cohesion(context)
         average = config.chosen.average
         # If set, each average is audited where it is made.
         self._recomputed = average if isinstance(average, Recomputed) else None
@@ -183,6 +185,7 @@ class EndOfCycle(ABC):
         self._transport.end_cycle(tick)
         ended = time.perf_counter()
         evaluates = self._evaluates(cycle, is_last)
+        self._guard(self._cohesion.note)
         self._measure(cycle, evaluates)
         if evaluates and not is_last and self._ends_early(cycle, tick):
             is_last = True
@@ -365,6 +368,7 @@ class EndOfCycle(ABC):
             incarnation=[population.incarnation[node.id] for node in nodes],
             counts=population.counts,
             common_hubs=self._common_hubs,
+            is_disturbed=self._transport.is_disturbed,
             staleness=[
                 -1 if node.updated_in is None else cycle - node.updated_in for node in nodes
             ],

@@ -24,6 +24,7 @@ from healmpi.faults import plan
 from healmpi.machine import cores
 from healmpi.messages import Kind
 from healmpi.overlay.topology import Exchange, VectorizedOverlay
+from healmpi.results.healing import hash_of_hubs
 from healmpi.transport.interface import StepTimeout, Transport
 
 MANY = 10_000
@@ -221,11 +222,12 @@ class OverlayOnlyHost:
         every = np.arange(self._hosted.start, self._hosted.stop)
         ticks = 3 if self._overlay.alive.any() else 1
         for request, answer, traffic in exchanges:
-            ticks += bool(traffic.came.any() or traffic.lost.any())
-            out, came, lost, answer_size, answers, ids = (
+            if request not in self._config.chosen.topology.healing_kinds:  # they go with others
+                ticks += bool(traffic.came.any() or traffic.lost.any())
+            out, came, lost, answer_size, answers, ids, ids_out, ids_in = (
                 one[self._hosted.start : self._hosted.stop] for one in traffic
             )
-            tally(request, every, out=out, into=came, lost=lost)
+            tally(request, every, out=out, into=came, lost=lost, ids_out=ids_out, ids_in=ids_in)
             tally(answer, every, out=came, ids_out=came * answer_size, into=answers, ids_in=ids)
         return ticks
 
@@ -235,6 +237,9 @@ class OverlayOnlyHost:
         every = self._config.results.views_every
         if self._transport.rank == 0:
             self._watch(Progress(cycle, live, int(hubs.sum()), float("nan")))
+        named = overlay.views[mine, : self._config.hubs_wanted]
+        is_named = (named >= 0) & overlay.alive[mine, None]
+        self._recorder.measures["hubs_hash"] = hash_of_hubs(named, is_named)
         self._recorder.pass_on(
             self._sink,
             ticks,

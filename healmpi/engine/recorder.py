@@ -275,6 +275,7 @@ class Recorder:
         views,
         counts,
         common_hubs=-1,
+        is_disturbed=False,
         simulated=None,
         time_s=np.nan,
     ) -> None:
@@ -315,6 +316,7 @@ class Recorder:
             models_refused=refused,
             averages_short=short,
             common_hubs=common_hubs,
+            disturbed=int(is_disturbed),
         )
         groups, faults = self.groups, self.faults
         self._clear()

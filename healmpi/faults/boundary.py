@@ -327,6 +327,11 @@ class FaultBoundary:
             self._survivors = sorted(self.remaining - self._absent)
         return self._survivors
 
+    @property
+    def is_disturbed(self) -> bool:
+        """Whether the plan partitions the network or loses messages in this cycle."""
+        return bool(self._partitions) or self._arriving < 1.0
+
     # Faults. These methods are called on all ranks.
 
     def begin_cycle(self) -> None:
@@ -588,8 +593,8 @@ class FaultBoundary:
 
     @property
     def direct(self) -> bool:
-        undisturbed = self._arriving == 1.0 and not self._points and not self._partitions
-        return undisturbed and not self._drops and self._transport.direct
+        is_calm = not (self.is_disturbed or self._points or self._drops)
+        return is_calm and self._transport.direct
 
     @property
     def altered_answers(self) -> dict[int, AlterIds]:

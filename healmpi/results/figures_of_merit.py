@@ -3,7 +3,7 @@
 import numpy as np
 
 from healmpi.faults.kinds import RESTART
-from healmpi.results import baselines, curves, headline
+from healmpi.results import baselines, curves, headline, healing
 from healmpi.results.schema import GROUP_OUTCOMES, PHASES, ROBUST, FigureOfMerit, figures_of
 from healmpi.results.scores import AVERAGED, HONEST, goals_of, scores_of
 from healmpi.results.survey import Survey, of_each_rank
@@ -18,6 +18,7 @@ def compute(file: Upgraded, survey: Survey, of_privacy: dict[str, float]) -> lis
         | of_privacy
         | {name: survey.totals[name] for name in ROBUST if survey.totals[name]}
         | _utilization(survey)
+        | healing.figures(file, survey)
         | _recovery(file, survey)
         | _hubs(file)
         | _deaths(file)

@@ -18,7 +18,7 @@ from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.files.nesting import parse_json
 from healmpi.files.stored_options import Table, by_name, changed, config_hash, unused_in
-from healmpi.results import curves, peer_log, printable, reader
+from healmpi.results import curves, healing, peer_log, printable, reader
 from healmpi.results.caveats import as_it_ran
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import attribute_of, damage_of
@@ -118,7 +118,7 @@ def _open_new(path: Path) -> h5py.File:
 def _describe(file: Upgraded, figures: bool) -> str:
     conclusions = (_verdict_lines, _note_lines, _figure_lines) if figures else (_note_lines,)
     start, course = (_heading, _data, _differences, _origin), (_score_lines, _fault_lines)
-    parts = (*start, *conclusions, *course, _group_lines, _ledger_lines)
+    parts = (*start, *conclusions, *course, _group_lines, _ledger_lines, _healing_lines)
     return "\n".join(_shown(line) for part in parts for line in part(file))
 
 
@@ -433,6 +433,13 @@ def _group_lines(file: Upgraded) -> list[str]:
     by_outcome = ", ".join(f"{name} {count}" for name, count in counts if count)
     reports = f"{plural(len(sizes), 'report')} of members ({by_outcome})"
     return [f"hub groups: {reports}, {sizes.min()} to {sizes.max()} members"]
+
+
+def _healing_lines(file: Upgraded) -> list[str]:
+    figures = {figure.name: figure.value for figure in _stored_figures(file)}
+    has_hubs = file["provenance"].attrs.get(healing.HEALED_BY) == healing.SAME_HUBS
+    sentence = healing.sentence(figures, has_hubs)
+    return [sentence] if sentence else []
 
 
 def _ledger_lines(file: Upgraded) -> list[str]:

@@ -27,6 +27,7 @@ class CycleRows:
     - simulated: the arrays in schema.SIMULATED, by name; None in lockstep
     - time_s: time at the end of the cycle; NaN in lockstep
     - common_hubs: number of ids in the views of all live nodes; -1: not counted
+    - disturbed: 1 if the cycle had a partition or message loss, else 0; -1: not recorded
     """
 
     cycle: int
@@ -52,6 +53,7 @@ class CycleRows:
     simulated: dict[str, np.ndarray] | None = None
     time_s: float = float("nan")
     common_hubs: int = -1
+    disturbed: int = -1
     models_refused: Sequence[int] | None = None
     averages_short: Sequence[int] | None = None
     backdoor_success: np.ndarray | None = None
@@ -69,6 +71,8 @@ class CycleRows:
     sampling_rate: np.ndarray | None = None
     models_averaged: np.ndarray | None = None
     global_share: np.ndarray | None = None
+    hubs_hash: np.ndarray | None = None
+    piece: np.ndarray | None = None
 
     def column(self, name: str) -> np.ndarray:
         """The data for a table of the group `cycles`."""

@@ -39,6 +39,7 @@ Besides those in docs/results.md, `provenance` can have these attributes:
     rank_of_nodes                 the rank of each node; absent for blocks of consecutive nodes
     handicaps                     a JSON list, which the notes of `summary` repeat
     newcomer_ids, newcomer_start  under churn: 'new' or 'reused', and 'ask' or 'train'
+    healed_by                     when the run counts as healed, see healing.py
     privacy_remarks               a line for each thing that epsilon does not cover, and whether
                                   the noise follows from the seed
     earlier_jobs, privacy_plan    see EARLIER and PRIVACY_PLAN
@@ -57,7 +58,7 @@ from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
 PEER_SCHEMA = "healmpi-peer-log"
-SCHEMA_VERSION = "1.21"
+SCHEMA_VERSION = "1.22"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -296,6 +297,11 @@ CYCLE_COLUMNS = _in_parts(
     Column("global_share", "f4", _NODE, "1", np.nan,
         "what the cycle's global models tell about an update of the node, as a share of the update's own Renyi divergence; "
         "infinity: no bound; nan: not counted"),
+    Column("hubs_hash", "u4", _NODE, "1", 0,
+        "the same number for all live nodes that name the same hubs or servers at the end of the cycle; 0: none, or not recorded"),
+    Column("piece", "i4", _NODE, "node", -1,
+        "smallest id among the live nodes to which views connect the node at the end of the cycle; "
+        "-1: not recorded, as where hubs are elected or nothing can fail"),
 )  # fmt: skip
 """Data about every node in every cycle: the array fields of rows.CycleRows."""
 
@@ -308,7 +314,7 @@ STEPS = ("steps_trained", "steps_kept", "steps_open")
 PRIVATE = ("private_steps", "sampling_rate", "models_averaged", "global_share")
 """Columns about what nodes spend of their privacy."""
 
-OF_ALL = ("ticks", "time_s", "common_hubs")
+OF_ALL = ("ticks", "time_s", "common_hubs", "disturbed")
 """Columns with one value per cycle, which is the same in all parts."""
 
 SIMULATED = ("begin_s", "end_s", "work_s", "uplink_s", "downlink_s", "age_s", "age_cycles")
@@ -339,6 +345,8 @@ _CYCLES = (
         Column("time_s", "f8", ("cycle",), "s", np.nan, "time at the end of the cycle; nan in lockstep"),
         Column("common_hubs", "i4", ("cycle",), "node", -1,
             "number of ids that are in the views of all live nodes; counted only in overlay-only runs, otherwise -1"),
+        Column("disturbed", "i1", ("cycle",), "1", -1,
+            "1: the fault plan has partitioned the network or lost messages in the cycle; 0: it has not; -1: not recorded"),
     ),
     *_scales("node", "kind", "phase", "label", "score"),
     Column("score_unit", f"S{SCORE_BYTES}", ("score",), "text", b"", "unit of the score"),
@@ -473,6 +481,11 @@ def fact_column(name: str, values: Sequence[str | bytes | int | float | None]) -
 # Figures of merit.
 
 _AFTER_FAULTS = {
+    "cycles_after_faults": ("cycle",
+        "cycles from the end of the last fault to the end of the run; 0: faults lasted until the end; only if a fault has hit"),
+    "healed": ("1", "1: in these cycles all live nodes were connected again and agreed on their hubs, if any; 0: they never did"),
+    "cycles_to_heal": ("cycle", "cycles from the end of the last fault until the run had `healed`; 1: by the end of the first one"),
+    "seconds_to_heal": ("s", "duration of the `cycles_to_heal`; not in lockstep"),
     "recovery_s": ("s",
         "time from the last fault until the mean accuracy is back at its value before the first fault; 0: it never dropped"),
     "noticed_ms": ("ms",
@@ -669,6 +682,7 @@ SINCE = {
     **dict.fromkeys(("cycles/score", "cycles/score_unit", "cycles/higher_is_better", "cycles/scores"), 12),
     **dict.fromkeys((f"cycles/{name}" for name in (*AVERAGED, *STEPS, "consensus_distance", "link_bytes")), 15),
     **dict.fromkeys((f"cycles/{name}" for name in PRIVATE), 16),
+    **dict.fromkeys(("cycles/hubs_hash", "cycles/piece", "cycles/disturbed"), 22),
 }  # fmt: skip
 """Minor version that introduced each table. Tables that are not listed have always existed."""
 

@@ -24,6 +24,7 @@ class Survey:
       those with `score` are means of the main score; for the others see curves.py
     - busy_s, present_s: for `work_s` of live nodes and `uplink_s` of hubs, their sum over the
       learning cycles, and the time for which these nodes were there; 0 in lockstep
+    - arrivals_and_departures: the rows in which other nodes are alive than in the row before
     - diverged: number of losses that are NaN or infinity
     - first_diverged: table, cycle and node of the first of them
     """
@@ -39,6 +40,8 @@ class Survey:
         self.seconds = np.zeros(len(PHASES))
         self.busy_s = defaultdict[str, float](float)
         self.present_s = defaultdict[str, float](float)
+        self.arrivals_and_departures: list[int] = []
+        self._alive_before = np.ones((1, int(file.attrs["nodes"])), bool)
         self.diverged = 0
         self.first_diverged = ("", 0, 0)
         self.curve = defaultdict[str, list[float]](list)
@@ -60,6 +63,9 @@ class Survey:
     def _add_learning(self, cycles: Any, rows: slice) -> None:
         block = curves.block_of(cycles, (*curves.SCORE_TABLES, "alive", "is_hub"), rows)
         alive, hubs = curves.live_and_hubs(block)
+        is_different = np.diff(alive, axis=0, prepend=self._alive_before).any(axis=1)
+        self.arrivals_and_departures += (rows.start + np.flatnonzero(is_different)).tolist()
+        self._alive_before = alive[-1:]
         main = curves.scores_in(block, alive)[0]
         honest = self.attacks.honest(alive, self.cycles[rows])
         columns = curves.steps_in(curves.block_of(cycles, (*STEPS, "alive"), rows)) | {

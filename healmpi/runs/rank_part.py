@@ -13,6 +13,7 @@ from healmpi.config.catalogue import RULES
 from healmpi.config.configuration import Config
 from healmpi.config.effects.handicaps import handicaps_of
 from healmpi.engine import provenance, spending
+from healmpi.engine.cohesion import healed_by
 from healmpi.engine.end_of_cycle import RankResult
 from healmpi.faults import plan
 from healmpi.faults.kinds import ASK, NEW, REUSED, TRAIN
@@ -24,6 +25,7 @@ from healmpi.node import TICKS_IN_S
 from healmpi.results.caveats import HANDICAPS, NEWCOMER_IDS, NEWCOMER_START
 from healmpi.results.custom_rule import RULE_MESSAGES
 from healmpi.results.folder import PartsFolder
+from healmpi.results.healing import HEALED_BY
 from healmpi.results.hosting import as_index
 from healmpi.results.schema import CORRECTED_IN, MEMORY_FORMAT, PRIVACY_PLAN, SUITE
 from healmpi.results.writer import Partition, PartWriter
@@ -141,6 +143,7 @@ def _facts(prepared: Prepared, ranks: Ranks) -> Facts:
     if prepared.suite:
         facts[SUITE] = prepared.suite
     facts |= facts_of(config.given, config.unused)
+    facts[HEALED_BY] = healed_by(config.chosen.topology)
     facts[CORRECTED_IN] = computation.last_correction(prepared)
     versions = {"code": prepared.code, "computation": computation.VERSION}
     return {**facts, **_caveats(config), **prepared.data, **prepared.sources, **versions}

@@ -14,6 +14,7 @@ from healmpi.algorithms.participation import Draw
 from healmpi.clocks.simulated.rehearsal import MOST_ROUNDS, Rehearsal, silenced
 from healmpi.config.catalogue import ALGORITHMS, RULES
 from healmpi.config.configuration import Config
+from healmpi.config.connectivity import check_connected
 from healmpi.config.effects import refusals
 from healmpi.config.sections import LOCKSTEP
 from healmpi.job.process import note
@@ -67,7 +68,11 @@ def check_all(config: Config) -> None:
 
 
 def check_general(config: Config) -> None:
-    """Raise UsageError if an average or `participation` is set that the custom rule never uses."""
+    """Raise UsageError for a graph in pieces, or general options that a custom rule never uses.
+
+    These are an average and `participation`.
+    """
+    check_connected(config)
     chosen, section = config.chosen, config.rule
     choice = chosen.choices["rule"]
     if not choice.own:

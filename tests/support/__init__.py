@@ -15,7 +15,7 @@ engine/        checkpoints of runs, and the end of a cycle
 jobs/          a local Slurm, and the scripts of jobs/benchmarks
 learning/      tiny models and learners, and a stand-in for a GPU
 ledger/        runs with a ledger, and a local chain
-overlay/       Elevator without a host, and measures of graphs
+overlay/       Elevator without a host, measures of graphs, and random runs that must heal
 peer/          teams of healmpi.Peer; its folders are like those of healmpi/peer
 plugins/       code that is run as in a notebook
 results/       compares, hashes and damages results

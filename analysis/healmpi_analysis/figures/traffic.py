@@ -17,7 +17,8 @@ from healmpi_analysis.records import Record
 
 # fmt: off
 FAMILIES = {
-    "overlay": ("cache_request", "cache_reply", "backward_request", "backward_reply", "news_request", "news_reply"),
+    "overlay": ("cache_request", "cache_reply", "backward_request", "backward_reply", "hubs_request", "hubs_reply",
+                "news_request", "news_reply"),
     "models": ("model",),
     "global models": ("global_model",),
     "agreement of hubs": ("group_propose", "group_promise", "group_commit"),

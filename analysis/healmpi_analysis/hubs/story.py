@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from healmpi_analysis import healed
 from healmpi_analysis.formatting import capitalized, listed, plural, score_number
 from healmpi_analysis.hubs.timeline import Timeline, has_hubs, hubs_at, timeline_of
 from healmpi_analysis.records import Record
@@ -70,6 +71,8 @@ def story_of(run: Record) -> Story:
         details.append(_at_the_end(run, last))
     if {episode.kind for episode in episodes(run)} - {"crash"}:
         details.append(f"The faults were: {summary(run.scenario)}.")
+    if has_healed := healed.sentence(run):
+        details.append(has_healed)
     if len(run.main):
         details.append(_scores(run, timeline))
     return Story(run, timeline, answer, tuple(details), successors or ())

@@ -50,6 +50,7 @@ class DeferredEvaluation(EndOfCycle):
         self._journal, self._lost_nodes, self._leads = journal, lost_nodes, leads
         self._kept: list[_Kept] = []
         self._bytes, self._count = 0, 0  # size and number of the kept models
+        self._has_new_pieces = False  # whether rows have got them since they were written
         self._model_s = self._seconds_per_model()
 
     def _seconds_per_model(self) -> float:
@@ -105,20 +106,26 @@ class DeferredEvaluation(EndOfCycle):
         self.complaints = [text for part in found for text in part][:LARGEST_COMPLAINT_COUNT]
 
     def share_kept(self) -> None:
-        """Score the kept models that other ranks hold too. Called on all live ranks together."""
+        """Score the kept models that other ranks hold too, and find the pieces of the overlay.
+
+        Called on all live ranks together.
+        """
         started = time.perf_counter()
+        self._has_new_pieces |= self._cohesion.find_pieces()
         self._share([kept.models for kept in self._kept])
         self._add_time(self._kept, time.perf_counter() - started)
 
     def evaluate_kept(self) -> bool:
-        """Evaluate the kept models, on this rank alone. Returns whether there were any."""
+        """Evaluate the kept models, on this rank alone. Returns whether any rows have changed."""
         started = time.perf_counter()
         of_cycles, self._kept, self._bytes, self._count = self._kept, [], 0, 0
         for kept in of_cycles:
             self._evaluate_models(kept.models, kept.evaluations)
         self._finish_evaluation()
         self._add_time(of_cycles, time.perf_counter() - started)
-        return bool(of_cycles)
+        has_changed = bool(of_cycles) or self._has_new_pieces
+        self._has_new_pieces = False
+        return has_changed
 
     def _add_time(self, of_cycles: Sequence[_Kept], seconds: float) -> None:
         """Divide the time of an evaluation among its cycles and the nodes of this rank."""

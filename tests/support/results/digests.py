@@ -48,15 +48,16 @@ LEFT_OUT = (
 YOUNGER = (
     "cycles/own_accuracy", "cycles/class_accuracy", "cycles/label", "partition/test_counts", "cycles/time_s",
     *(f"cycles/{name}" for name in ROBUST), "cycles/backdoor_success", "cycles/common_hubs",
+    "cycles/hubs_hash", "cycles/piece", "cycles/disturbed",
     *(f"cycles/{name}" for name in (*SIMULATED, *AVERAGED, *STEPS, *PRIVATE, "consensus_distance", "link_bytes")),
 )  # fmt: skip
 """Tables that did not exist when the file was made."""
 
 SERIAL = (
     *("learner.kind=serial", "learner.weight_decay=0.01"),
-    *("faults.churn_ids=reused", "faults.churn_rounding=each"),
+    *("faults.churn_ids=reused", "faults.churn_rounding=each", "topology.heals=false"),
 )
-"""How the stored runs were trained, and their churn."""
+"""How the stored runs were trained, their churn and their overlays."""
 
 BY_KIND = ("messages_out", "messages_in", "messages_dropped", "bytes_out", "bytes_in")
 

@@ -144,7 +144,7 @@ def check_valid(run: Simulated) -> None:
 
 # All results of a run, for comparisons.
 
-OF_ALL = ("cycle", "ticks", "time_s", "common_hubs")
+OF_ALL = ("cycle", "ticks", "time_s", "common_hubs", "disturbed")
 """Columns with one value for all nodes. The first rank's counts."""
 
 UNCOMPARED = ("seconds", "simulated", *OF_ALL)
