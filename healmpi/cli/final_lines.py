@@ -55,6 +55,8 @@ def conclude_suite(outcomes: Sequence[Outcome], folder: Path, verify: bool) -> i
     print(table(rows))
     for text in baselines.notes_on_runs(dict(run for row in rows for run in row.of_runs)):
         print(settings.wrapped(f"note: {text}"))
+    if text := _not_healed(rows):
+        print(settings.wrapped(text))
     first: dict[str, str] = {}
     for one in outcomes:
         if one.failure is not None:
@@ -78,6 +80,15 @@ def conclude_suite(outcomes: Sequence[Outcome], folder: Path, verify: bool) -> i
             _print_headline(result_path(one.experiment, folder))
     sys.stdout.flush()
     return FAULT if failed else INVALID if invalid else VALID
+
+
+def _not_healed(rows: Sequence[Row]) -> str:
+    """Name the rows with runs that have not healed after their last fault; '' if there are none."""
+    named = []
+    for row in rows:
+        if count := sum(figures.get("healed") == 0 for _, figures in row.of_runs):
+            named.append(f"{row.name} ({count} of {row.runs})")
+    return f"not healed after the last fault: {', '.join(named)}" if named else ""
 
 
 def _print_headline(path: Path) -> None:
@@ -252,13 +263,7 @@ def _table(score: str, goals: Sequence[str], rows: Sequence[Row]) -> str:
 
 
 def _troubles(row: Row) -> Sequence[tuple[int, str]]:
-    not_healed = sum(figures.get("healed") == 0 for _, figures in row.of_runs)
-    return (
-        (row.failed, "FAILED"),
-        (row.invalid, "INVALID"),
-        (row.elsewhere, "running elsewhere"),
-        (not_healed, "not healed"),
-    )
+    return (row.failed, "FAILED"), (row.invalid, "INVALID"), (row.elsewhere, "running elsewhere")
 
 
 def _cells(row: Row) -> list[str]:

@@ -121,6 +121,7 @@ def test_every_table_exists_in_three_formats(report):
         "load",
         "time",
         "recovery",
+        "healed",
         "strong_scaling",
         "consensus",
         "class_accuracy",

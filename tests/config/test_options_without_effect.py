@@ -179,17 +179,17 @@ def trials(base: tuple[str, ...]) -> Iterator[tuple[str, bool, bool]]:
             yield override.partition("=")[0], is_noted, is_changed
 
 
-ELEVATOR_AT_REST = ("backward_limit", "backward_age", "confirms_hubs", "misses")
+ELEVATOR_AT_REST = ("backward_limit", "backward_age", "confirms_hubs", "counts_itself", "misses")
 
 BASES = {
     "allreduce": (("run.algorithm=allreduce",), ()),
     "heal": (
         ("run.algorithm=heal",),
-        ("learner.warmup", *(f"elevator.{name}" for name in ELEVATOR_AT_REST)),
+        tuple(f"elevator.{name}" for name in ELEVATOR_AT_REST),
     ),
     "fedavg-sgd": (("run.algorithm=fedavg", "learner.optimizer=sgd", "learner.local_steps=3"), ()),
     "diloco": (("run.algorithm=diloco", "rule.hub_exchange=p2p"), ("rule.outer_memory",)),
-    "gossip-timed": (("run.algorithm=gossip", *TIMED, "network.model_mb=1"), ()),
+    "gossip-timed": (("run.algorithm=gossip", *TIMED, "network.model_mb=1"), ("topology.heals",)),
     "overlay-only": (
         ("run.algorithm=elevator",),
         tuple(f"elevator.{name}" for name in ELEVATOR_AT_REST),

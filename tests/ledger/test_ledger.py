@@ -51,6 +51,9 @@ from healmpi.runs.ledger_run import estimate_bytes
 
 HEAL = [*TINY, "run.nodes=12", "elevator.hub_count=3", "run.warmup_cycles=6", "run.cycles=8"]
 
+# With the published overlay, the hubs of that run are the nodes 0, 1 and 2.
+FIRST_HUBS = [*HEAL, "topology.heals=false"]
+
 # A model of three leaves.
 WIDE = [*HEAL, "model.name=mlp", "model.hidden=[96, 96]"]
 
@@ -284,7 +287,7 @@ CAUGHT = {
     "clients": [attack("poison_clients"), "run.algorithm=heal+"],
     "hubs": [attack("poison_hubs"), "rule.average=median"],
     "p2p": [attack("poison_hubs"), "rule.hub_exchange=p2p", "rule.fanout=2"],
-    "equivocate": [attack("equivocate")],
+    "equivocate": [attack("equivocate"), "topology.heals=false"],
     "heavy": [attack("heavy"), "rule.weighting=samples"],
     "simulated": [attack("poison"), *SIMULATED],
     "krum": [attack("poison"), "rule.average=multi_krum", "rule.tolerated=0"],
@@ -414,7 +417,7 @@ def test_a_member_of_a_group_counts_only_with_the_agreed_weight(tmp_path, monkey
         lambda one: {"weight": 10**9} if (one["node"], one["step"]) == (1, AVERAGED) else {},
     )
     out = execute(
-        [*HEAL, "ledger.kind=log", "results.audit=off", "run.cycles=2"], tmp_path / "a.h5"
+        [*FIRST_HUBS, "ledger.kind=log", "results.audit=off", "run.cycles=2"], tmp_path / "a.h5"
     )
     answers = [
         one for one, _ in LedgerFolder(ledger_of(out)).log(0).records() if one.step == ANSWERED
@@ -433,7 +436,9 @@ def test_a_newcomer_cannot_sign_as_the_node_that_it_has_replaced(tmp_path, monke
 
 def test_a_hub_whose_log_is_no_chain_is_proven_false(tmp_path, monkeypatch):
     signing(monkeypatch, lambda one: {"index": 0} if one["node"] == 0 else {})
-    out = execute([*HEAL, *LEDGER, "ledger.check_rate=1.0", "run.cycles=3"], tmp_path / "a.h5")
+    out = execute(
+        [*FIRST_HUBS, *LEDGER, "ledger.check_rate=1.0", "run.cycles=3"], tmp_path / "a.h5"
+    )
     found = verified(out)
     assert [*found.damaged] == [*found.false] == [0] and figures(out)["drops"] == 11
 

@@ -431,7 +431,7 @@ def test_a_suite_repeats_a_run_only_if_its_checkpoint_is_too_old(version, which,
         assert index.exists()
     else:
         assert whole_run(out, *overrides, resume=True, renew=True) == [1, 2, 3, 4]
-        assert "reads 3 to 8; the run starts again" in capfd.readouterr().err
+        assert "reads 3 to 9; the run starts again" in capfd.readouterr().err
 
 
 def test_a_run_does_not_resume_with_other_data(tmp_path):
@@ -587,6 +587,7 @@ def test_after_a_full_disk_a_run_resumes_from_the_previous_checkpoint(tmp_path):
         "model.name=logistic",
         "run.nodes=12",
         "run.cycles=4",
+        "topology.heals=false",
     ]
     base = ["run", *sets(*wide), "-o", "x.h5", "--resume", "--checkpoint-every", "1"]
     limited = ["bash", "-c", 'ulimit -f 2500; exec "$@"', "-", python(), "-m", "healmpi", *base]
