@@ -185,7 +185,6 @@ class EndOfCycle(ABC):
         self._transport.end_cycle(tick)
         ended = time.perf_counter()
         evaluates = self._evaluates(cycle, is_last)
-        self._guard(self._cohesion.note)
         self._measure(cycle, evaluates)
         if evaluates and not is_last and self._ends_early(cycle, tick):
             is_last = True

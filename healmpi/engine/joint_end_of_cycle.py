@@ -55,6 +55,7 @@ class JointEndOfCycle(EndOfCycle):
             self._guard(lambda: self._evaluate_models(models, self._recorder.evaluations))
             self._finish_evaluation()
         self._compare_nodes(evaluates)
+        self._guard(self._cohesion.note)
         self._cohesion.find_pieces()
         if self.hub_rounds is not None:
             self.hub_rounds.note(cycle)

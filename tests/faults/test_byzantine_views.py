@@ -184,9 +184,11 @@ def test_a_bloc_provides_all_hubs_and_lift_replaces_them_for_some_cycles():
     assert hubs(*attacked) == (6, 6)
     found = hubs(*attacked, "elevator.lift_cycle=30")
     assert found[0] == 6 and found[1] <= 2
-    assert hubs(*attacked, "elevator.lift_cycle=20") == (6, 6), (
-        "ten cycles after Lift the bloc provides all hubs again"
+    earlier = *attacked, "elevator.lift_cycle=20"
+    assert hubs(*earlier, "topology.heals=false") == (6, 6), (
+        "as published, the bloc provides all hubs again ten cycles after Lift"
     )
+    assert hubs(*earlier)[1] < 6
 
 
 def test_lift_has_a_lasting_effect_if_all_peers_are_asked_for_backward_lists():

@@ -68,9 +68,13 @@ def test_a_newcomer_inherits_the_role_of_a_hub_only_with_its_id(clock):
 @pytest.mark.parametrize("algorithm", drawn.OPEN_ALGORITHMS)
 def test_views_forget_those_that_left_and_newcomers_take_part(algorithm):
     cycles = 80 if algorithm == "heal-fast" else 24  # its nodes gossip once in four cycles
-    run = simulate(*SMALL, *CHURN, NEW, f"run.algorithm={algorithm}", f"run.cycles={cycles}")
+    options = *SMALL, *CHURN, NEW, f"run.algorithm={algorithm}", f"run.cycles={cycles}"
+    published = simulate(*options, "topology.heals=false")
+    assert not published.column("messages_dropped")[-2:].any()
+    run = simulate(*options)
     dropped = run.column("messages_dropped").sum(axis=(1, 2))
-    assert not dropped[:3].any() and dropped[3:7].all() and not dropped[-2:].any()
+    assert not dropped[:3].any() and dropped[3:7].all()
+    assert dropped[-2:].max() <= 16, "each node asks one contact, which may have left"
     lives = run.column("incarnation")[-1]
     present = set(np.arange(16) + 16 * lives)
     known = {peer for node in run.nodes.values() for peer in node.view}

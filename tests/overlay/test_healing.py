@@ -21,6 +21,7 @@ from healmpi.overlay.newscast import NEWS_REQUEST
 
 ELEVATOR = ("run.algorithm=elevator",)
 NEWSCAST = ("run.algorithm=custom", "topology.name=newscast", "rule.name=none")
+ROSTER = (*drawn.TINY, "run.algorithm=heal-fast")
 HALVES = (
     "faults.partition_cut=halves",
     "faults.partition_first_cycle=8",
@@ -77,7 +78,9 @@ def test_an_answer_counts_if_it_comes_after_the_step_of_its_cycle():
     assert healing.ask(4, view=(1,)) == (7, 9)
 
 
-@pytest.mark.parametrize("topology", [ELEVATOR, NEWSCAST], ids=["elevator", "newscast"])
+@pytest.mark.parametrize(
+    "topology", [ELEVATOR, NEWSCAST, ROSTER], ids=["elevator", "newscast", "roster"]
+)
 def test_a_node_that_returns_after_all_others_have_left_is_found(topology):
     plan = (
         "faults.plan=[{cycle=3, nodes=[5], restart_after=8},"

@@ -208,7 +208,8 @@ def test_the_weights_of_heal_are_those_that_give_its_global_models(algorithm, fa
         hides = [node for node in senders if run.nodes[node].model is not records[node].sent]
         covariance = weights[:, hides] @ weights[:, hides].T
         waiting[senders] += 1
-        costs += waiting**2 * (weights * np.linalg.solve(covariance, weights)).sum(axis=0)
+        shares = (weights * np.linalg.solve(covariance, weights)).sum(axis=0)
+        costs += np.minimum(waiting**2 * shares, waiting)  # at most as if each were published
         waiting[hides] = 0
         assert run.rows[-1].models_averaged.max() == (weights > 1e-3).sum(axis=1).max()
     assert run.rows[-1].alive.sum() == 11

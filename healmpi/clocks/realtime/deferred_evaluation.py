@@ -72,6 +72,7 @@ class DeferredEvaluation(EndOfCycle):
         return self._bytes > MOST_KEPT_BYTES
 
     def _measure(self, cycle: int, evaluates: bool) -> None:
+        self._guard(self._cohesion.note)
         if evaluates:
             self._guard(lambda: self._keep(self._models(cycle)))
 

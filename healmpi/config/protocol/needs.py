@@ -52,7 +52,9 @@ def _lifts(run: ProtocolRun) -> bool:
 LEARNS = Fact("runs that train models", lambda run: run.chosen.rule.learns)
 HAS_TIME = OneOf("clock.kind", TIMED)
 HAS_HUBS = Fact("topologies with hubs or servers", lambda run: run.has_hubs)
-CAN_HEAL = Fact("Elevator and Newscast", lambda run: run.chosen.topology.can_heal)
+CAN_HEAL = Fact(
+    "the topologies 'elevator', 'newscast' and 'roster'", lambda run: run.chosen.topology.can_heal
+)
 OUTER_STEPS = Fact("runs with rule.outer, and GASLoC", _takes_outer_steps)
 GROUPS = Fact("runs with rule.hub_exchange = 'group'", lambda run: run["rule.hub_exchange"] != P2P)
 PRIVATE = OneOf("privacy.unit", (SAMPLE, NODE))

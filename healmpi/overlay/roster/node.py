@@ -5,7 +5,8 @@ If repeated pulses get no answer, it claims the lead itself. A node passes each 
 its view: the older claim is better, then the smaller id. So all follow the same node after about
 three hops, and newcomers do not depose a leader. Now and then a node tells a peer whom it follows,
 which joins the parts of a network after a partition. A leader without followers tells all that it
-knows, in each cycle.
+knows, in each cycle. Under true churn, views keep no old ids, so with `topology.heals` a node also
+tells one of its contacts in each cycle (overlay/contacts.py).
 
 These steps are not bound to the beginning of a cycle, and no training waits for them. The rule
 therefore calls them, with its own messages and deadlines (algorithms/heal_fast/exchange.py).
@@ -75,11 +76,13 @@ class RosterNode(Overlay):
     - cost, standing, weight: what it tells the leader; the rule sets them
     - duty: it tells that too.
     - wake: when `alarm` must be called
+    - contacts: nodes that it tells in turn whom it follows; the topology sets them
     """
 
     unsaved: ClassVar[frozenset[str]] = frozenset(("pace",))
     not_owned: ClassVar[frozenset[str]] = unsaved
     duty = ORDINARY
+    contacts: tuple[int, ...] = ()
     _recent: RecentPeers | None = None  # renews the view if nodes leave for good
 
     def __init__(self, start: Start, settings: Any):
@@ -143,6 +146,9 @@ class RosterNode(Overlay):
         elif (cycle + self.node) % GOSSIP_CYCLES == 0 and self._is_confirmed:
             peer = self._rng.choice(self.view)
             sent.append(Message(CLAIM, self.node, peer, cycle, tick, self.claim, GOSSIP))
+        if self.contacts and self._is_confirmed:
+            contact = self.contacts[cycle % len(self.contacts)]
+            sent.append(Message(CLAIM, self.node, contact, cycle, tick, self.claim, GOSSIP))
         return sent
 
     def pulse(self, tick: int, copies: int = 1) -> list[Message]:

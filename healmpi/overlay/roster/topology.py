@@ -5,6 +5,7 @@ from typing import ClassVar
 
 from healmpi.messages import Kind
 from healmpi.node import SLICES, Overlay
+from healmpi.overlay.contacts import contacts_key, draw_contacts
 from healmpi.overlay.roster.follower import Follower
 from healmpi.overlay.roster.node import KINDS, RosterNode
 from healmpi.overlay.topology import Start, Topology, resolved_view_size, view_size_option
@@ -42,6 +43,7 @@ class Rosters(Topology):
     asynchronous: ClassVar[bool] = True
     open_membership: ClassVar[bool] = True
     kinds: ClassVar[tuple[Kind, ...]] = KINDS
+    can_heal: ClassVar[bool] = True
 
     @classmethod
     def resolve(cls, settings: RosterSettings, nodes: int) -> RosterSettings:
@@ -55,4 +57,7 @@ class Rosters(Topology):
         if start.unreachable:  # views are passed on, so none has a node that cannot be called
             start = start._replace(known=sorted(set(start.known) - start.unreachable))
         role = Follower if start.node in start.unreachable else RosterNode
-        return role(start, self.settings)
+        overlay = role(start, self.settings)
+        if self.heals and start.ids_change:
+            overlay.contacts = draw_contacts(contacts_key(self.seed), start)
+        return overlay
