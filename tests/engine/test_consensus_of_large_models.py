@@ -50,7 +50,7 @@ def test_different_models_need_less_memory_than_one_of_them():
 
 def test_a_run_whose_models_are_equal_in_some_cycles_has_the_same_tables(tmp_path, monkeypatch):
     run = ["data.dataset=synthetic", "run.cycles=6", "evaluation.nodes=3"]
-    run += ["faults.crash_cycle=4", "faults.crash_hubs=all"]
+    run += ["faults.crash_cycle=4", "faults.crash_hubs=all", "topology.heals=false"]
     whole = tables(execute(run, tmp_path / "whole.h5"))
     assert set(np.nansum(whole["cycles/consensus_distance"], axis=1) > 0) == {False, True}
     monkeypatch.setattr(consensus, "PIECE_FLOATS", 8)

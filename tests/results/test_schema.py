@@ -185,6 +185,10 @@ def test_every_dataset_of_a_results_file_is_declared(tmp_path):
         f"summary/{name}"
         for name in ("epsilon", "epsilon_global", "models_averaged_min", "privacy_noise")
     }
+    simulated |= {  # tests/results/test_healed.py has them
+        f"summary/{name}"
+        for name in ("cycles_after_faults", "healed", "cycles_to_heal", "seconds_to_heal")
+    }
     of_liars = (
         "honest_averaged_accuracy_mean",
         "honest_accuracy_mean",

@@ -42,8 +42,10 @@ def test_with_default_views_the_number_of_hubs_holds(sizes, more):
     assert max(found.values()) <= 0.05, found
 
 
-def test_views_of_nearly_all_nodes_lose_their_number_of_hubs():
-    assert min(wrong_share((22, 28), (1, 2, 3), "topology.view_size=20").values()) > 0.1
+def test_views_of_nearly_all_nodes_lose_their_number_of_hubs_only_as_published():
+    wide = (22, 28), (1, 2, 3), "topology.view_size=20"
+    assert min(wrong_share(*wide, "topology.heals=false").values()) > 0.1
+    assert max(wrong_share(*wide).values()) == 0
 
 
 def view_size(*options: str) -> int:

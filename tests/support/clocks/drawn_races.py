@@ -94,8 +94,8 @@ def pause_of(run: Simulated) -> float:
     return (np.median(first) - crash_s) / usual
 
 
-def measure(seed: int) -> Measured:
-    options = drawn(seed)
+def measure(seed: int, *further: str) -> Measured:
+    options = (*drawn(seed), *further)
     run = simulate(*BASE, *options)
     heals = run.config.run.algorithm in HEAL
     return Measured(load_of(run), pause_of(run) if heals else 0.0, options)
