@@ -192,6 +192,10 @@ class Source:
         found = self._table("cycles", "common_hubs")
         return found if (found >= 0).all() else None
 
+    def disturbed(self) -> np.ndarray:
+        """Return whether the network had a partition or lost messages, bool [cycles]."""
+        return self._table("cycles", "disturbed") > 0
+
     def class_accuracy(self) -> np.ndarray | None:
         """Return the accuracy on the test samples of each class, float [cycles, classes].
 

@@ -80,6 +80,17 @@ def test_the_picture_has_a_row_for_each_hub_and_marks_crashes_and_restarts(tmp_p
     assert numbers[numbers["series"] == "accuracy"]["y"].tolist() == pytest.approx(list(run.main))
 
 
+def test_the_picture_shades_the_cycles_of_each_partition(tmp_path):
+    options = ["run.nodes=8", "run.cycles=12", "data.dataset=synthetic"]
+    spans = (3, 4), (10, 12)
+    cuts = [f'{{kind="partition", cut="halves", cycle={a}, last_cycle={b}}}' for a, b in spans]
+    path = execute([*options, f"faults.plan=[{', '.join(cuts)}]"], tmp_path / "a.h5")
+    drawn = analysis.healing(path).picture.figure
+    bands = [(band.get_x(), band.get_width()) for band in drawn.axes[1].patches]
+    assert bands == [(2.5, 2), (9.5, 3)]
+    assert "partition or loss" in [text.get_text() for text in drawn.legends[0].texts]
+
+
 def test_many_hubs_share_a_row_and_many_cycles_a_column(tmp_path, monkeypatch):
     monkeypatch.setattr(figure, "MOST_ROWS", 2)
     monkeypatch.setattr(figure, "MOST_COLUMNS", 3)

@@ -42,6 +42,7 @@ _EVENTS: dict[str, dict[str, Any]] = {
     "replaced": {"label": "joins anew", "marker": "o", "color": COLOURS[4]},
 }
 """Field of timeline.Block -> its mark."""
+_DISTURBED: dict[str, Any] = {"label": "partition or loss", "facecolor": mixed(FAULT, 0.85)}
 
 
 class Rows(NamedTuple):
@@ -52,6 +53,7 @@ class Rows(NamedTuple):
     - states: int [rows, columns], with a last row for the others if there are any
     - events: key of _EVENTS -> bool [rows, columns]
     - step: cycles in a column
+    - disturbed: bool [cycles], whether the network had a partition or lost messages
     """
 
     nodes: np.ndarray
@@ -59,6 +61,7 @@ class Rows(NamedTuple):
     states: np.ndarray
     events: dict[str, np.ndarray]
     step: int
+    disturbed: np.ndarray
 
 
 def hub_membership(groups: Sequence[Group]) -> Iterator[Picture]:
@@ -92,6 +95,7 @@ def picture_of(stories: Sequence[tuple[str, Story]]) -> Picture:
         top.set_title(heading, pad=16 if story.timeline.row is not None else 6)
         _draw_rows(top, story, mine)
         _draw_score(bottom, story)
+        _shade_disturbed(bottom, story, mine)
         _mark_crash(top, bottom, story)
     if handles := _legend(rows):
         room: dict[str, Any] = {"columnspacing": 1.0, "handlelength": 1.2, "handletextpad": 0.5}
@@ -110,6 +114,7 @@ def rows_of(story: Story) -> Rows:
     others = np.setdiff1d(ever, kept)
     pieces = []
     with open_source(run.path) as source:
+        disturbed = source.disturbed()
         for block in blocks(source):
             of_hubs = [
                 np.column_stack([table[:, kept], table[:, others].any(axis=1)])
@@ -131,7 +136,7 @@ def rows_of(story: Story) -> Rows:
     )
     states = np.select([lasting, hub, dead], [HUB, BRIEFLY, DEAD], LIVE)
     marks = dict(zip(_EVENTS, events, strict=True))
-    return Rows(kept[order[: len(kept)]], len(others), states, marks, step)
+    return Rows(kept[order[: len(kept)]], len(others), states, marks, step, disturbed)
 
 
 def _draw_rows(axes: Axes, story: Story, rows: Rows) -> None:
@@ -174,6 +179,14 @@ def _draw_score(axes: Axes, story: Story) -> None:
         axes.annotate(f" {score_number(run.score, last, 3)}", (1, last), **place)
 
 
+def _shade_disturbed(axes: Axes, story: Story, rows: Rows) -> None:
+    """Shade each stretch of cycles with a partition or lost messages."""
+    cycles = story.run.cycles
+    changes = np.flatnonzero(np.diff(rows.disturbed, prepend=False, append=False))
+    for start, stop in changes.reshape(-1, 2):
+        axes.axvspan(cycles[start] - 0.5, cycles[stop - 1] + 0.5, zorder=0, **_DISTURBED)
+
+
 def _mark_crash(top: Axes, bottom: Axes, story: Story) -> None:
     """Draw a line through both panels before the cycle of the crash that the story tells."""
     timeline, cycles = story.timeline, story.run.cycles
@@ -202,6 +215,8 @@ def _legend(rows: Sequence[Rows]) -> list[Artist]:
         for state, (label, colour) in _STATES.items()
         if any((one.states == state).any() for one in rows)
     ]
+    if any(one.disturbed.any() for one in rows):
+        handles.append(Patch(**_DISTURBED))
     return handles + [
         Line2D([], [], linestyle="none", markeredgewidth=0, markersize=7, **look)
         for name, look in _EVENTS.items()

@@ -16,6 +16,7 @@ from support.runs.simulate import bits, check_valid, execute, simulate, simulate
 
 import healmpi
 from healmpi.config.configuration import Config
+from healmpi.faults.node_ids import KnownIds
 from healmpi.finished_runs import model_export, replay_run
 from healmpi.job.ranks import Refused
 from healmpi.learning.learners.learner import TrainJob
@@ -179,10 +180,11 @@ def test_a_restarted_node_keeps_its_values_and_a_newcomer_gets_new_ones():
     _, before = heads(2)
     run, _ = heads(4, 'faults.plan=[{kind="crash", cycle=3, nodes=[1]}]')
     population, learner = run.host.population, run.learner
-    population.restart(1, "state", range(8), 5)
+    known = KnownIds(range(8), ())
+    population.restart(1, "state", known, 5)
     assert (population.models()[1, BODY:] == before[1]).all()
-    population.replace(2, range(8), 5)
-    population.restart(1, "ask", range(8), 5)
+    population.replace(2, known, 5)
+    population.restart(1, "ask", known, 5)
     plain = simulate(*SHARING, "run.algorithm=gossip", "run.cycles=1").learner
     assert (population.models()[2] == plain.newcomer(2, 1)).all()
     assert (learner.whole(1, learner.initial(1)) == plain.initial(1)).all()
@@ -244,8 +246,10 @@ def test_a_hub_that_has_never_trained_is_neither_scored_nor_exported(algorithm, 
         has_trained = file["cycles/trained"][:].any(axis=0)
     assert np.isnan(own).tolist() == (~has_trained).tolist()
     assert mean == pytest.approx(own[has_trained].mean())
-    with pytest.raises(UsageError, match=r"expected a node that has trained.*[12] to 7"):
-        model_export.network_of(out, 0)
+    hub = int(np.flatnonzero(~has_trained)[0])
+    trained = "0 to 4, 7" if algorithm == "heal" else "1 to 7"
+    with pytest.raises(UsageError, match=f"expected a node that has trained.*{trained}"):
+        model_export.network_of(out, hub)
 
 
 def test_a_private_run_with_batch_norm_at_home_can_be_exported(tmp_path):
