@@ -191,12 +191,25 @@ def test_updates_that_wait_for_a_server_count_as_one_larger_update(tmp_path):
     assert summary(path)[0]["epsilon_global"] == pytest.approx(expected)
 
 
-@pytest.mark.parametrize(("algorithm", "fanout"), [("heal", 1), ("heal", 2), ("heal+", 1)])
-def test_the_weights_of_heal_are_those_that_give_its_global_models(algorithm, fanout, tmp_path):
-    """A hub crashes. The weights are found from the vectors alone, by least squares."""
+@pytest.mark.parametrize(
+    ("algorithm", "fanout", "heals", "is_hidden"),
+    [
+        ("heal", 1, "false", True),
+        ("heal", 1, "true", False),
+        ("heal", 2, "true", True),
+        ("heal+", 1, "true", True),
+    ],
+)
+def test_the_weights_of_heal_are_those_that_give_its_global_models(
+    algorithm, fanout, heals, is_hidden, tmp_path
+):
+    """A hub crashes. The weights are found from the vectors alone, by least squares.
+
+    is_hidden: whether the averages hide even the most exposed node.
+    """
     crash = "faults.plan=[{kind='crash', hubs='one', cycle=2, point='after_promise'}]"
     job = [*NODE, *HEAL, "elevator.hub_count=3", f"run.algorithm={algorithm}"]
-    job += [f"rule.fanout={fanout}", "run.cycles=2"]
+    job += [f"rule.fanout={fanout}", f"topology.heals={heals}", "run.cycles=2"]
     costs, waiting = np.zeros(12), np.zeros(12)
     for run in (simulate(*job, "run.cycles=1"), simulate(*job, crash)):
         records = [node.rule.record for node in run.nodes.values()]
@@ -216,7 +229,7 @@ def test_the_weights_of_heal_are_those_that_give_its_global_models(algorithm, fa
     figures, _, _ = summary(execute([*job, crash], tmp_path / "x.h5"))
     expected = of_opacus((NOISE / math.sqrt(costs.max()), 1.0, 1))
     assert figures["epsilon_global"] == pytest.approx(expected, rel=1e-3)
-    assert figures["epsilon_global"] < figures["epsilon"]
+    assert (figures["epsilon_global"] < figures["epsilon"]) == is_hidden
 
 
 def test_two_global_models_of_a_round_give_away_the_node_in_which_they_differ():
