@@ -86,6 +86,7 @@ SHORTER = (
         r"|privacy|reproduction|uplinks|ledger-cost|ledger)\b(?!.*--list)",
         r"suite \1 --list",
     ),
+    (r"drawn_healing\.py 500", "drawn_healing.py 3"),
     (r"suite claim ", "suite claim --only 'equal-*-none-s[12]' "),
     (r"suite S (?!.*--list)", "suite S --only 'spambase-heal-*' "),
     (r"run( jobs/main\.toml.*)? -o (first|eight|seed2)\.h5", r"run\1 --set run.cycles=10 -o \2.h5"),
