@@ -17,10 +17,16 @@ from healmpi import Peer, UsageError
 
 @pytest.fixture
 def accelerator():
+    """All accelerators of a process share their state, such as a loader that is at its end."""
     accelerate = pytest.importorskip("accelerate")
+
+    def reset():
+        accelerate.state.AcceleratorState._reset_state(reset_partial_state=True)
+        accelerate.state.GradientState._reset_state()
+
+    reset()
     yield accelerate.Accelerator(cpu=True, gradient_accumulation_steps=4)
-    accelerate.state.AcceleratorState._reset_state(reset_partial_state=True)
-    accelerate.state.GradientState._reset_state()
+    reset()
 
 
 @pytest.fixture
