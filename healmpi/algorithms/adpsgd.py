@@ -55,7 +55,7 @@ class AdPsgd(Rule):
         return {}
 
     @classmethod
-    def least_period(cls, pace: Pace, peers: int) -> int:
+    def round_time(cls, settings: Any, pace: Pace, peers: int) -> int:
         """Return how long an active node waits for its answer."""
         return 2 * pace.model_hop
 

@@ -163,9 +163,10 @@ class AskingNode(Node):
         elif asker.rounds < MOST_ROUNDS or asker.wake != NEVER:
             return []
         self.rule, self._waiting = rule, None
-        self._set_wake()
+        self._set_wake(tick)
         if self._pace.hop == 1:
             return []
-        if self._learns and self._step_at == self._round == NEVER:
+        # A self-timed node has counted its asking as the round of this cycle.
+        if (self._learns or self._pace.self_timed) and self._step_at == self._round == NEVER:
             self._round = tick
         return self._step(Step(tick, [asker.held[key] for key in sorted(asker.held)]))

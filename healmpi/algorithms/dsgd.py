@@ -24,8 +24,9 @@ class DecentralizedSGD(PeerRound):
         return self.mean(received)
 
     def _expected(self, peers: Sequence[int]) -> int:
-        """The last round had other peers, so it does not tell how many will answer."""
-        return len(peers)
+        """If the last round had other peers, it does not tell how many will answer."""
+        is_known = self.pace.self_timed and peers == self._peers
+        return super()._expected(peers) if is_known else len(peers)
 
     def _whole_weights(self, nodes: Sequence[int]) -> dict[int, int]:
         if self._weights is None:

@@ -28,6 +28,7 @@ from healmpi.algorithms.averaging import is_finite, sum_in_order
 from healmpi.algorithms.peer_round import PeerRound
 from healmpi.messages import Message
 from healmpi.node import Action, Setup, Train
+from healmpi.node.synchronizers import ROUND_NOTICE
 from healmpi.settings import UsageError
 
 SILENT_ROUNDS = 8
@@ -63,7 +64,7 @@ class GradientTracking(PeerRound):
         self._flows: dict[int, np.ndarray] = {}
         self._silent: dict[int, int] = {}  # rounds since each peer's last message
         self._offers: dict[int, np.ndarray] = {}  # m_ij of this round, by peer
-        self._answers: dict[tuple[int, int], np.ndarray] = {}  # m_ji, by cycle and peer
+        self._answers: dict[tuple[int, int], np.ndarray] = {}  # m_ji, by round and peer
 
     def _correction(self) -> np.ndarray | None:
         flows = [self._flows[peer] for peer in sorted(self._flows)]
@@ -85,6 +86,9 @@ class GradientTracking(PeerRound):
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         models = []
         for one in messages:
+            if one.kind == ROUND_NOTICE:
+                models.append(one)
+                continue
             vectors = self.vectors_of(one.payload)
             self._answers[one.cycle, one.source], self._silent[one.source] = vectors["flow"], 0
             models.append(one._replace(payload=vectors["model"]))
@@ -92,12 +96,12 @@ class GradientTracking(PeerRound):
 
     def mix(self, received: dict[int, np.ndarray]) -> np.ndarray:
         for peer, offer in self._offers.items():
-            answer = self._answers.get((self._cycle, peer))
+            answer = self._answers.get((self.cycle, peer))
             if answer is not None and is_finite(flow := (offer - answer) * np.float32(0.5)):
                 self._flows[peer] = flow
             self._silent[peer] = self._silent.get(peer, 0) + 1
             if self._silent[peer] > SILENT_ROUNDS:
                 self._flows.pop(peer, None)
         self._offers = {}
-        self._answers = {key: one for key, one in self._answers.items() if key[0] > self._cycle}
+        self._answers = {key: one for key, one in self._answers.items() if key[0] > self.cycle}
         return self.mean(received, own=self.model)

@@ -19,6 +19,7 @@ class PeerRound(MixingRule):
     """Train, exchange vectors with all peers, and use their average."""
 
     kinds: ClassVar[tuple[Kind, ...]] = (MODEL,)
+    waits_for_neighbours: ClassVar[bool | None] = True
     open_membership: ClassVar[bool] = False
     keeps_record: ClassVar[bool] = True
     direct: ClassVar[bool] = True

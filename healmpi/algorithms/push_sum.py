@@ -28,7 +28,7 @@ import numpy as np
 
 from healmpi.algorithms.averaging import is_finite, with_buffers
 from healmpi.messages import MODEL, Kind, Message, kind, to_each
-from healmpi.node import Action, MixingRule, Rule, Setup, Train, Trained
+from healmpi.node import Action, Rule, Setup, Train, Trained
 from healmpi.node.pace import Pace
 
 INQUIRY = kind("parcel_inquiry")
@@ -71,9 +71,9 @@ class PushSum(Rule):
         return {"average": senders + 1}
 
     @classmethod
-    def least_period(cls, pace: Pace, peers: int) -> int:
+    def round_time(cls, settings: Any, pace: Pace, peers: int) -> int:
         """Nodes never wait, but as published most parcels arrive before the next training."""
-        return MixingRule.least_period(pace, peers)
+        return pace.exchange(peers)
 
     def __init__(self, setup: Setup):
         super().__init__(setup)

@@ -27,7 +27,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.messages import MODEL, Message
-from healmpi.node import NEVER, TREES, Action, MixingRule, Rule, Setup, Train, Trained
+from healmpi.node import NEVER, TREES, Action, Rule, Setup, Train, Trained
 from healmpi.node.pace import Pace
 from healmpi.settings import Section, option
 
@@ -71,8 +71,8 @@ class RelaySum(Rule):
         return {"average": min(senders, 3) + 1 + (settings.missing == OWN)}
 
     @classmethod
-    def least_period(cls, pace: Pace, peers: int) -> int:
-        return MixingRule.least_period(pace, peers)
+    def round_time(cls, settings: RelaySumSettings, pace: Pace, peers: int) -> int:
+        return pace.exchange(peers)
 
     def __init__(self, setup: Setup):
         super().__init__(setup)
@@ -81,16 +81,22 @@ class RelaySum(Rule):
             (tree, peer) for tree, near in enumerate(setup.overlay.trees()) for peer in near
         ]
         self._start, self._latest = setup.model, 0
-        self._received: dict[tuple[int, int, int], Message] = {}  # by cycle, tree and source
+        self._received: dict[tuple[int, int, int], Message] = {}  # by round, tree and source
         self._relayed: dict[tuple[int, int], Part] = {}  # of the last round, by tree and source
 
     def restart(self) -> None:
         """Relay no old models: they would count for whole branches of a tree."""
         self._received, self._relayed = {}, {}
 
+    def _number_after(self, last: int, tick: int) -> int:
+        """A node that its neighbours have left behind skips to their round."""
+        return max([last + 1, *(number for number, _, _ in self._received)])
+
     def begin(self, tick: int, cycle: int) -> list[Action]:
         self._cycle, self.wake, self._start = cycle, NEVER, self.model
-        self._latest = tick + self.pace.lag + self.least_period(self.pace, len(self._links))
+        # In self-timed rounds a leaf also waits while its neighbour waits for others.
+        patience = max(self.pace.exchange(len(self._links)), self.pace.slot + self.pace.hop)
+        self._latest = tick + self.pace.lag + patience
         return [Train(self.model)]
 
     def trained(self, event: Trained) -> list[Action]:
@@ -99,7 +105,7 @@ class RelaySum(Rule):
         for tree, peer in self._links:
             mean, count = self._mean(self._parts(tree, without=peer))
             number = -count if tree else count
-            sent.append(Message(MODEL, self.node, peer, self._cycle, event.tick, mean, number))
+            sent.append(Message(MODEL, self.node, peer, self._round_number, event.tick, mean, number))
         return sent + self.receive(event.tick, ())
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
@@ -107,21 +113,21 @@ class RelaySum(Rule):
         for one in messages:
             self._received[one.cycle, int(one.number < 0), one.source] = one
         waits = self.wake != NEVER and self.pace.hop > 1
-        if waits and all((self._cycle, *link) in self._received for link in self._links):
+        if waits and all((self._round_number, *link) in self._received for link in self._links):
             return self.alarm(tick)
         return []
 
     def alarm(self, tick: int) -> list[Action]:
         """Average each half of the model, and end the round."""
         self.wake = NEVER
-        due = sorted(key for key in self._received if key[0] <= self._cycle)
+        due = sorted(key for key in self._received if key[0] <= self._round_number)
         newest = {key[1:]: self._received.pop(key) for key in due}
         used = {link: one for link, one in newest.items() if self.average.takes(one.payload)}
         self._relayed = {
             link: (one.payload, min(abs(one.number), self._nodes - 1)) for link, one in used.items()
         }
         if used:
-            self.record_update(tick, self._cycle, used.values())
+            self.record_update(tick, self._cycle, self._with_cycles(used.values()))
         first, second = self._averaged(0), self._averaged(1)
         self.model = np.concatenate((first[: len(self.model) // 2], second))
         self.model.flags.writeable = False

@@ -23,7 +23,7 @@ from healmpi.clocks.load import AS_DECLARED, Rehearsed, load_of
 from healmpi.clocks.lockstep.clock import Lockstep
 from healmpi.clocks.lockstep.host import LockstepHost
 from healmpi.clocks.lockstep.transport import LocalTransport
-from healmpi.clocks.period import round_time
+from healmpi.clocks.period import is_among_peers, round_time
 from healmpi.clocks.realtime.carrier import Carrier, ChannelCarrier
 from healmpi.clocks.realtime.clock import RealTimeClock
 from healmpi.clocks.realtime.host import RealTimeHost
@@ -105,7 +105,7 @@ def links_of(config: Config, model_size: int) -> Links | None:
     simulated = 1e6 * config.network.model_mb
     float_bytes = simulated / model_size if simulated and model_size else 4
     chosen = config.chosen
-    return Links(
+    links = Links(
         profile,
         config.run.nodes,
         config.run.seed,
@@ -114,6 +114,12 @@ def links_of(config: Config, model_size: int) -> Links | None:
         servers=chosen.topology.servers if isinstance(chosen.topology, Graph) else (),
         server_mbit=config.network.server_mbit if chosen.has_servers else 0.0,
     )
+    # Clients need no limit, since they wait for an answer before they send again.
+    if chosen.self_timed and is_among_peers(chosen):
+        graph = chosen.topology
+        fixed = [*map(graph.links, range(graph.nodes))] if isinstance(graph, Graph) else None
+        links.share_downlinks(fixed)
+    return links
 
 
 def machines_of(config: Config) -> Machines:

@@ -1,4 +1,4 @@
-"""The length of a cycle, in ticks. docs/clocks.md has a table of the defaults."""
+"""The length of a cycle, in ticks. docs/clocks.md explains the defaults."""
 
 import math
 
@@ -17,14 +17,24 @@ from healmpi.transport.clock import LONGEST_RUN, TICKS_IN_S
 UNEVEN = 1.5
 """How many times the average number of models a node may get from peers that choose at random."""
 
+MOST_CYCLES_IN_ROUND = 16
+"""Where the overlay has no step to make, more cycles would only cost time and rows of results."""
+
 
 def lockstep_cycle(chosen: Chosen, learns: bool) -> int:
     """The length of a cycle in lockstep. learns: whether it has a learning round."""
     return chosen.overlay_ticks + 1 + (chosen.round_ticks if learns else 0)
 
 
+def is_among_peers(chosen: Chosen) -> bool:
+    """Whether nodes send their models to each other, without hubs or servers."""
+    return chosen.rule.needs not in (HUBS, SLICES)
+
+
 def round_time(chosen: Chosen, pace: Pace) -> int:
-    """The usual length of a learning round at this pace."""
+    """The usual length of a round with hubs at this pace; 0 among peers."""
+    if is_among_peers(chosen):
+        return 0
     return chosen.rule.round_time(chosen.rule_settings, pace, chosen.topology.hubs_wanted)
 
 
@@ -39,21 +49,11 @@ def elects_hubs(chosen: Chosen) -> bool:
     return has_clients(chosen) and not topology.static and not isinstance(topology, Standby)
 
 
-def has_round_in_cycle(config: Config) -> bool:
-    """Whether the default period covers the whole round of a rule with hubs or servers.
-
-    In a race of seconds, an overlay that replaces hubs or servers must not wait that long for its
-    next step. There a round takes several cycles, and the next one follows it at once.
-    """
-    chosen = config.chosen
-    return chosen.rule.needs == HUBS and (chosen.topology.static or not config.run.seconds)
-
-
 def time_on_links(chosen: Chosen, links: Links, load: Load) -> int:
-    """How long the messages of a cycle occupy a link.
+    """How long the messages of a round occupy a link.
 
-    Among peers, the slowest link must carry all of them. Clients need no such limit, since they
-    wait for an answer before they send again.
+    Among peers, the slowest link must carry all of them. The round of a rule with hubs includes
+    their links.
     """
     if chosen.rule.needs == HUBS:
         return links.usual(load.usual)
@@ -64,20 +64,34 @@ def time_on_links(chosen: Chosen, links: Links, load: Load) -> int:
     return max(up, math.ceil(UNEVEN * down) if chosen.topology.abundant else down)
 
 
-def default_period(config: Config, pace: Pace, training: int, way: int) -> int:
-    """The default period: an overlay step, and then the longest of these durations.
+def whole_round(chosen: Chosen, pace: Pace, training: int, way: int) -> int:
+    """The period if each cycle has a round: an overlay step, and then the longest of these.
 
     - training: that of the fastest nodes. Where nobody waits for slower ones, they train less often
-    - way: until the messages of the cycle have arrived
-    - what the rule asks for, or the round of a rule with hubs
+    - way: until the messages of the round have arrived
+    - the round of the rule, if its nodes wait for each other
     """
-    chosen = config.chosen
     overlay = chosen.overlay_ticks * pace.hop
-    least = chosen.rule.least_period(pace, chosen.topology.view_size) if chosen.rule.learns else 0
-    if has_round_in_cycle(config):
+    if chosen.rule.needs == HUBS:
         answered = training + pace.model_hop + max(pace.gather, pace.scatter)
-        least = max(least, 2 * overlay + (round_time(chosen, pace) or answered))
-    return overlay + max(way, training, least) + 1
+        waiting = 2 * overlay + (round_time(chosen, pace) or answered)
+    elif is_among_peers(chosen):
+        waiting = chosen.rule.round_time(chosen.rule_settings, pace, chosen.topology.view_size)
+    else:
+        waiting = 0
+    return overlay + max(way, training, waiting) + 1
+
+
+def short_period(chosen: Chosen, pace: Pace, training: int, transfer: int, whole: int) -> int:
+    """The period of a run of a given duration. It is the time in which nothing can be repeated.
+
+    - training: that of the fastest nodes
+    - transfer: that of one message on a usual link
+    - whole: a round on the slowest link
+    """
+    overlay = chosen.overlay_ticks * pace.hop
+    period = max(overlay + 1, pace.hop, training, transfer)
+    return period if overlay else max(period, whole // MOST_CYCLES_IN_ROUND)
 
 
 def check_period(config: Config, period: int, overlay: int) -> None:

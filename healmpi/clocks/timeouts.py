@@ -9,6 +9,7 @@ Rules derive their deadlines from the Pace: a hub waits algorithms/heal/hub.py:H
     handover                        two hops and a whole model                      _network_pace
     work                            the training of all but the slowest nodes       durations_of
     lag, start_lag                  the latest phase and a round; an overlay step   _with_lag
+    slot                            a round on the slowest link, in whole periods   durations_of
     a member waits for its group    two model hops                                  group_patience
     a hub group is kept             four times as long                              transport/hub_groups.py
 
@@ -32,14 +33,15 @@ from typing import NamedTuple
 from healmpi.clocks.load import Load
 from healmpi.clocks.period import (
     check_period,
-    default_period,
     elects_hubs,
     has_clients,
-    has_round_in_cycle,
+    is_among_peers,
     lockstep_cycle,
     phases_of,
     round_time,
+    short_period,
     time_on_links,
+    whole_round,
 )
 from healmpi.config.catalogue import Chosen
 from healmpi.config.configuration import Config
@@ -47,7 +49,7 @@ from healmpi.config.waits import given_slack, way_of
 from healmpi.config.waits import group_patience as group_patience
 from healmpi.network.links import Links
 from healmpi.network.machines import Machines
-from healmpi.node import HUBS, SLICES
+from healmpi.node import HUBS
 from healmpi.node.pace import Pace
 from healmpi.overlay.static import Graph
 from healmpi.state import record
@@ -80,10 +82,12 @@ class Begun(NamedTuple):
     """The timing with which a stopped run has begun.
 
     - is_former: it is that of 0.6.0 or before, which did not depend on the traffic
+    - slot: see Pace. Up to 0.7.0 no run was self-timed
     """
 
     period: int
     is_former: bool
+    slot: int = 0
 
 
 @record
@@ -136,31 +140,41 @@ def durations_of(
     """
     chosen, patience = config.chosen, config.clock.patience
     is_former = begun is not None and begun.is_former
-    is_fitted = not (config.clock.period_s or is_former)
+    is_self_timed = chosen.self_timed if begun is None else begun.slot > 0
+    is_fitted = is_self_timed or not (config.clock.period_s or is_former)
     pace = _network_pace(config, links, load)
     if is_fitted and links is not None and has_clients(chosen):
         pace = _for_slow_hubs(config, links, load, pace)
     pace = pace._replace(hubs_change=elects_hubs(chosen) and not is_former)
     samples = load.of_nodes if is_fitted and load.of_nodes else [load.samples] * config.run.nodes
     pace = pace._replace(work=machines.waited_for(patience, samples))
-    training, way = machines.waited_for(1.0 - patience, samples), 0
+    training = machines.waited_for(1.0 - patience, samples)
+    way = transfer = 0
     if needs is not None:
         pace = _in_real_time(config, pace, needs, hosted)
         training = max(training, needs.work)
-        is_among_peers = chosen.rule.needs not in (HUBS, SLICES)
-        models = load.traffic / load.whole if load.whole and is_among_peers else 1
+        models = load.traffic / load.whole if load.whole and is_among_peers(chosen) else 1
         way = way_of(needs.round_trip) + math.ceil(hosted * models * needs.transfer)
+        transfer = way  # nodes do not see the queues of the real network
     else:
         pace = pace.longer(given_slack(config.clock))
     if links is not None:
         way += pace.hop + time_on_links(chosen, links, load)
+        transfer += links.usual(load.usual)
     waits = pace.work > 0 or given_slack(config.clock) > 0
     takes_time = links is not None or needs is not None or waits
     in_lockstep = lockstep_cycle(chosen, chosen.rule.learns)
     period = begun.period if begun else round(TICKS_IN_S * config.clock.period_s)
-    period = period or (default_period(config, pace, training, way) if takes_time else in_lockstep)
+    whole = whole_round(chosen, pace, training, way) if takes_time else in_lockstep
+    if config.run.seconds and takes_time:
+        period = period or short_period(chosen, pace, training, transfer, whole)
+    period = period or whole
     check_period(config, period, chosen.overlay_ticks * pace.hop)
     phases = phases_of(config, period)
+    if takes_time and is_self_timed:
+        longest = chosen.overlay_ticks * pace.hop + max(phases) + pace.work + way + transfer
+        slot = begun.slot if begun else period * (longest // period + 1)
+        pace = pace._replace(slot=slot)
     if takes_time or any(phases):
         return Durations(_with_lag(chosen, pace, period, phases), period, phases, False)
     return Durations(pace, period, phases, period >= in_lockstep)
@@ -193,12 +207,14 @@ def _for_slow_hubs(config: Config, links: Links, load: Load, pace: Pace) -> Pace
         return pace
     up, down = links.slowest(load.largest, topology.servers if isinstance(topology, Graph) else ())
     clients = config.run.nodes * _fanout(config.chosen) / max(1, topology.hubs_wanted)
-    if elects_hubs(config.chosen) and has_round_in_cycle(config):
+    # In a race of seconds, hubs that can be replaced do not wait for the slowest possible downlink.
+    is_patient = topology.static or not config.run.seconds
+    if elects_hubs(config.chosen) and is_patient:
         # Clients choose at random, so allow for three standard deviations.
         clients = min(config.run.nodes, clients + 3 * math.sqrt(clients))
     more = math.ceil(clients) - 1
     first = pace.hop + links.transfer(load.largest)
-    gather = first + more * down if has_round_in_cycle(config) else pace.gather
+    gather = first + more * down if is_patient else pace.gather
     return pace._replace(gather=gather, scatter=first + more * up)
 
 

@@ -35,6 +35,7 @@ from healmpi.messages import (
     appended_ids,
     counts_as_model,
 )
+from healmpi.network import fair_rates
 from healmpi.network.profiles import Network, ticks
 from healmpi.node.capacities import Capacities
 
@@ -102,6 +103,8 @@ class Links:
         # node -> first tick, last tick and bytes of what its uplink has not yet transmitted
         self._unsent: dict[int, deque[tuple[int, int, int]]] = defaultdict(deque)
         self._queued = Counter[int]()  # node -> bytes that it has queued in this cycle
+        self._fair: Sequence[float] = [math.inf] * nodes  # see `share_downlinks`
+        self._uploading: dict[int, float] = defaultdict(float)  # see `take_uploading`
 
     def _rates(self, way: str, nodes: int) -> list[float]:
         """Bytes per tick of each node in this direction; empty if there is no limit."""
@@ -133,6 +136,19 @@ class Links:
             tuple(self._float_bytes / rate for rate in self._down),
             self.unreachable,
         )
+
+    def share_downlinks(self, graph: Sequence[Sequence[int]] | None) -> None:
+        """Let `take_uploading` allow for the downlinks of peers, see fair_rates.py.
+
+        graph: for each node, those that it sends to; None: random nodes
+        """
+        if not self._down:
+            return
+        up = self._up or [math.inf] * len(self._down)
+        if graph is None:
+            self._fair = fair_rates.among_random_peers(up, self._down)
+        else:
+            self._fair = fair_rates.on_graph(up, self._down, graph)
 
     def up_rate(self, source: int, target: int) -> float:
         """Bytes per tick with which a node that is no server sends to another."""
@@ -297,8 +313,10 @@ class Links:
                 # Its connections run side by side, each at the rate of its regions at most.
                 sent = self._upload(source, tick, size, self._server)
                 due += max(sent - tick, math.ceil(size / rate) if self._rate else 0)
+                rate = self._server
             elif rate:
                 due += self._upload(source, tick, size, rate) - tick
+            self._uploading[source] += size / min(rate or math.inf, self._fair[source])
             if due - tick > FULL:
                 # A queue of hours is treated as loss. The wire format could not encode longer
                 # delays.
@@ -369,6 +387,10 @@ class Links:
         for node in nodes:
             self._free[UP].pop(node, None)
             self._unsent.pop(node, None)
+
+    def take_uploading(self, node: int) -> int:
+        """Return the ticks that a node's messages since the last call take at its fair rate."""
+        return math.ceil(self._uploading.pop(node, 0.0))
 
     def take_busy(self) -> tuple[dict[int, int], dict[int, int]]:
         """Return for how many ticks each link was in use since the last call.

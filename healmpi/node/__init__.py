@@ -23,6 +23,7 @@ from healmpi.node.events import (
     Step,
     Train,
     Trained,
+    Uploading,
 )
 from healmpi.node.mixing import MixingRule
 from healmpi.node.neighbours import PerNeighbour
@@ -55,4 +56,5 @@ __all__ = [
     "Step",
     "Train",
     "Trained",
+    "Uploading",
 ]

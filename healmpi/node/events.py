@@ -42,6 +42,13 @@ class Trained(NamedTuple):
     steps: int = 0
 
 
+class Uploading(NamedTuple):
+    """What the node has just sent keeps its link busy for so many ticks. Only if self-timed."""
+
+    tick: int
+    ticks: int
+
+
 class GroupAveraged(NamedTuple):
     """A hub group has averaged.
 
@@ -69,7 +76,7 @@ class GroupAbandoned(NamedTuple):
     epoch: int
 
 
-Event = CycleStarted | Step | Trained | GroupAveraged | GroupAbandoned
+Event = CycleStarted | Step | Trained | Uploading | GroupAveraged | GroupAbandoned
 
 
 # Actions, which a node returns. The host sends each `Message` among them.

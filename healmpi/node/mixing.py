@@ -5,11 +5,11 @@ Ticks after the start of the round:
     0  train, then send to the neighbours
     1  mix what has arrived into the model
 
-A message is mixed only in the cycle in which it was sent.
+A message is mixed only in the round in which it was sent.
 
 If messages and training take time, a node mixes as soon as it has the messages that it expects. It
 never waits longer than training and sending usually take, so a dead neighbour delays a round but
-does not stop it.
+does not stop it. In a run of a given duration, rounds are not bound to cycles: see synchronizers.py.
 
 A training can be computed at any moment before its end, which depends on the number of ranks. So
 while a node trains, `step_gradient` is the only method of a subclass that is called.
@@ -20,13 +20,23 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from healmpi.messages import Kind, Message, values_in
+from healmpi.messages import Kind, Message, appended_ids, values_in
 from healmpi.node import contents, mixing_checks, weights
 from healmpi.node.contents import MIXING, Content, Sender
 from healmpi.node.events import Action, GradientAt, Train, Trained
 from healmpi.node.neighbours import PerNeighbour
 from healmpi.node.pace import NEVER, Pace
 from healmpi.node.rule import Rule, Setup
+from healmpi.node.synchronizers import (
+    BEGUN,
+    NO_WAITING,
+    NOTHING,
+    ROUND_NOTICE,
+    SLOTS,
+    Notices,
+    Synchronizer,
+    Wait,
+)
 from healmpi.settings import Misuse, UsageError
 
 MIX_NEEDED = "a method mix(self, received) that returns the new model"
@@ -37,15 +47,19 @@ class MixingRule(Rule):
 
     A subclass defines `mix`. It may define `train`, `send`, `step_gradient`, `skips_training` and
     `late`. Its attributes are stored in checkpoints. Vectors are float32 [size] and read-only.
+
+    waits_for_neighbours: whether, in self-timed rounds, a node mixes only messages of the same
+        round. None: it does, unless it sends just its model and its senders are random
     """
 
+    waits_for_neighbours: ClassVar[bool | None] = None
     kinds: ClassVar[tuple[Kind, ...]] = (MIXING,)
     asynchronous: ClassVar[bool] = True
     open_membership: ClassVar[bool] = True
     centres: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False
     unsaved: ClassVar[frozenset[str]] = frozenset(
-        ("_peers", "_weights", "_start", "_sent", "_mixed_with")
+        ("_peers", "_weights", "_start", "_sent", "_mixed_with", "_begun_at")
     )
 
     _learning_rate: Callable[[int], float] | None = None
@@ -55,6 +69,10 @@ class MixingRule(Rule):
     _start: np.ndarray | None = None
     _sent: Any = None
     _mixed_with: Sequence[int] | None = None  # the senders, while `mix` runs
+    # Only in self-timed rounds.
+    _notices: Notices | None = None
+    _sends_only_models: bool = True
+    _begun_at: int | None = None  # the first tick of a round that has not been mixed yet
 
     def __init_subclass__(cls, **keywords: Any):
         super().__init_subclass__(**keywords)
@@ -71,12 +89,8 @@ class MixingRule(Rule):
         return {"average": senders + 1}
 
     @classmethod
-    def least_period(cls, pace: Pace, peers: int) -> int:
-        """Return how long training and sending take for most nodes.
-
-        If nodes were in different rounds, they would wait for each other in vain.
-        """
-        return pace.work + pace.hop + peers * (pace.model_hop - pace.hop)
+    def round_time(cls, settings: Any, pace: Pace, peers: int) -> int:
+        return pace.exchange(peers)
 
     def __init__(self, setup: Setup):
         super().__init__(setup)
@@ -84,7 +98,7 @@ class MixingRule(Rule):
         self._learning_rate = setup.learning_rate
         self._steps = setup.steps
         self._peers: Sequence[int] = ()
-        self._received: dict[tuple[int, int], Message] = {}  # by cycle and source
+        self._received: dict[tuple[int, int], Message] = {}  # by round and source
         # Nodes that have sent something since the round began; how many messages to wait for, and
         # until when.
         self._heard: set[int] = set()
@@ -92,6 +106,10 @@ class MixingRule(Rule):
         # What this node has last said about itself, and what others have.
         self._as_sender = Sender.of(setup.first_cycle, receivers=0).number
         self._senders: dict[int, int] = {}
+        may_wait = type(self).waits_for_neighbours is not False
+        if setup.pace.self_timed and may_wait and setup.overlay.knows_senders():
+            fixed_peers = () if setup.overlay.offsets else setup.overlay.peers()
+            self._notices = Notices(setup.node, setup.nodes, fixed_peers)
 
     # What a subclass defines.
 
@@ -133,8 +151,8 @@ class MixingRule(Rule):
 
     @property
     def cycle(self) -> int:
-        """The cycle in which this round began, from 1."""
-        return self._cycle
+        """The number of this round, from 1. Unless rounds are self-timed, it is that of its cycle."""
+        return self._round_number
 
     @property
     def neighbours(self) -> Sequence[int]:
@@ -209,10 +227,14 @@ class MixingRule(Rule):
         self._peers = peers
         # A neighbour can be ahead of this node, so some messages may have arrived already.
         self._heard = {source for _, source in self._received}
-        self._latest = tick + self.pace.lag + self.least_period(self.pace, len(peers))
+        self._latest = tick + self.pace.lag + self.pace.exchange(len(peers))
+        notices: list[Action] = []
+        if synchronizer := self._synchronizer:
+            self._begun_at = tick
+            notices = synchronizer.notices(BEGUN, peers, self._round_number, tick)
         if self.skips_training():
-            return self._exchange(tick)
-        return [self._training()]
+            return notices + self._exchange(tick)
+        return [*notices, self._training()]
 
     @np.errstate(over="ignore", invalid="ignore")
     def trained(self, event: Trained) -> list[Action]:
@@ -222,9 +244,13 @@ class MixingRule(Rule):
         return self._exchange(event.tick)
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
+        synchronizer = self._synchronizer
         for message in messages:
             self._heard.add(message.source)
-            self._received[message.cycle, message.source] = message
+            if synchronizer:
+                synchronizer.note(message, tick + self.pace.exchange(len(self.overlay.peers())))
+            if message.kind != ROUND_NOTICE:
+                self._received[self._round_for(message), message.source] = message
         return self._mix_early(tick)
 
     @np.errstate(over="ignore", invalid="ignore")
@@ -232,40 +258,59 @@ class MixingRule(Rule):
         """Mix, and end the round."""
         self.wake = NEVER
         self._pass_on_late()
-        messages = [self._received.pop((self._cycle, source)) for source in self._sources_now()]
+        number = self._round_number
+        messages = [self._received.pop((number, source)) for source in self._sources_now()]
         messages = [message for message in messages if self._accepts(message)]
         self._mixed_with = [message.source for message in messages]
         self.model = self._mixed(messages)
         if messages:
-            self.record_update(tick, self._cycle, messages)
+            has_cycles = self._synchronizer is NO_WAITING
+            used = messages if has_cycles else self._with_cycles(messages)
+            self.record_update(tick, self._cycle, used)
         self._start = self._sent = self._mixed_with = None  # the vectors can be large
+        self._begun_at = None
         return []
 
     def waits_in_vain(self) -> bool:
-        """Mix what has arrived if the next round is due, and nodes begin rounds at other times.
+        """Mix what has arrived if the next round is due, and nodes begin cycles at other times.
 
-        Neighbours would otherwise skip different rounds, and might never mix again.
+        Neighbours would otherwise skip different rounds, and might never mix again. Self-timed
+        rounds are never skipped.
         """
-        return self.wake != NEVER and not self.pace.in_step
+        return self.wake != NEVER and not (self.pace.in_step or self.pace.self_timed)
 
     def _exchange(self, tick: int) -> list[Action]:
         """Send, and begin to wait."""
         messages = self._messages(tick)
+        if isinstance(self._sent, dict) and (synchronizer := self._synchronizer):
+            left_out = [peer for peer in self._peers if peer not in self._sent]
+            messages += synchronizer.notices(NOTHING, left_out, self._round_number, tick)
         self.wake = max(tick + 1, self._latest)
         return messages + self._mix_early(tick)
 
     def _mix_early(self, tick: int) -> list[Action]:
         """Mix if there is nothing to wait for. In lockstep, nodes never mix early."""
-        waits = self.wake != NEVER and self.pace.hop > 1
-        return self.alarm(tick) if waits and len(self._sources_now()) >= self._enough else []
+        if self.wake == NEVER:
+            return []
+        if synchronizer := self._synchronizer:
+            assert self._begun_at is not None
+            wait = Wait(self._round_number, self._begun_at, self._enough, self._latest)
+            deadline = synchronizer.deadline(wait, self.pace)
+            self.wake = max(tick + 1, deadline)
+            has_all = deadline <= tick
+        else:
+            has_all = len(self._sources_now()) >= self._enough
+        return self.alarm(tick) if has_all and self.pace.hop > 1 else []
 
     def _sources_now(self) -> list[int]:
-        """Return the nodes whose messages of this cycle have arrived, ascending."""
-        return sorted([source for cycle, source in self._received if cycle == self._cycle])
+        """Return the nodes whose messages of this round have arrived, ascending."""
+        now = self._round_number
+        return sorted([source for number, source in self._received if number == now])
 
     def _pass_on_late(self) -> None:
-        """Take the messages of earlier cycles out of `_received`, the oldest first."""
-        for key in sorted([key for key in self._received if key[0] < self._cycle]):
+        """Take the messages of earlier rounds out of `_received`, the oldest first."""
+        now = self._round_number
+        for key in sorted([key for key in self._received if key[0] < now]):
             message = self._received.pop(key)
             if type(self).late is not MixingRule.late and self._accepts(message):
                 with mixing_checks.explained(self, "late"):
@@ -276,6 +321,37 @@ class MixingRule(Rule):
         if peers != self._peers or not self._heard:
             return len(peers)
         return min(len(self._heard), len(peers))
+
+    # Self-timed rounds.
+
+    @property
+    def _synchronizer(self) -> Synchronizer | None:
+        """What keeps the rounds of the nodes together; None: their cycles do."""
+        if not self.pace.self_timed:
+            return None
+        waits = type(self).waits_for_neighbours
+        if waits is None:
+            waits = not self._sends_only_models
+        return self._notices or (SLOTS if waits else NO_WAITING)
+
+    def _number_after(self, last: int, tick: int) -> int:
+        synchronizer = self._synchronizer
+        assert synchronizer is not None
+        return synchronizer.next_round(last, tick, self.pace)
+
+    def _round_for(self, message: Message) -> int:
+        """Return the round in which a message is to be mixed."""
+        if self._synchronizer is not NO_WAITING:
+            return message.cycle
+        is_like_model = not appended_ids(message) and len(message.payload) == len(self.model)
+        if type(self).waits_for_neighbours is None and not is_like_model:
+            return message.cycle
+        has_mixed = self._begun_at is None
+        return self._self_timed_round + 1 if has_mixed else self._self_timed_round
+
+    def _label(self) -> int:
+        """Return what the messages of this round have as their cycle."""
+        return self._cycle if self._synchronizer is NO_WAITING else self._round_number
 
     # Weights.
 
@@ -334,9 +410,15 @@ class MixingRule(Rule):
             packed = {peer: contents.packed(content) for peer, content in self._sent.items()}
         else:
             packed = dict.fromkeys(self._peers, contents.packed(self._sent))
+        if self._synchronizer is NO_WAITING:
+            self._sends_only_models = all(
+                payload is self.model or np.array_equal(payload, self.model)
+                for payload, _ in packed.values()
+            )
         self._as_sender = Sender(self._as_sender).with_receivers(len(packed)).number
+        label = self._label()
         return [
-            Message(MIXING, self.node, peer, self._cycle, tick, payload, self._as_sender | ids)
+            Message(MIXING, self.node, peer, label, tick, payload, self._as_sender | ids)
             for peer, (payload, ids) in packed.items()
         ]
 

@@ -1,4 +1,12 @@
-"""A node, which passes each event to its overlay or its rule, and schedules both."""
+"""A node, which passes each event to its overlay or its rule, and schedules both.
+
+In each cycle, the overlay makes its step and then the rule's round is due. If the node is still busy
+with its last round, it skips this one.
+
+With `Pace.self_timed`, the round instead begins as soon as the node is ready: its last round has
+ended, and has lasted as long as its messages occupy the link. So a node trains while it uploads, but
+never sends more than its link can carry. It still begins at most one round in a cycle.
+"""
 
 from collections.abc import Sequence
 from typing import Any, ClassVar, cast
@@ -15,10 +23,11 @@ from healmpi.node.events import (
     Step,
     Train,
     Trained,
+    Uploading,
 )
 from healmpi.node.overlay import Overlay
 from healmpi.node.pace import LOCKSTEP, NEVER, Pace
-from healmpi.node.rule import Rule
+from healmpi.node.rule import PEERS, Rule
 from healmpi.state import Stateful
 
 
@@ -33,7 +42,9 @@ class Node(Stateful):
 
     __slots__ = (
         "_cycle",
+        "_is_due",
         "_learns",
+        "_link_free",
         "_offset",
         "_pace",
         "_round",
@@ -46,7 +57,7 @@ class Node(Stateful):
     )
 
     unsaved: ClassVar[frozenset[str]] = frozenset(
-        ("_learns", "_offset", "_pace", "_round", "_step_at", "training")
+        ("_is_due", "_learns", "_link_free", "_offset", "_pace", "_round", "_step_at", "training")
     )
     not_owned: ClassVar[frozenset[str]] = frozenset(("_pace",))
 
@@ -60,6 +71,8 @@ class Node(Stateful):
         # The tick in which the next round starts, once the overlay has made its step.
         self._round = NEVER
         self._learns = False  # whether there is a round in this cycle
+        self._is_due = False  # whether a self-timed round waits until the node is ready
+        self._link_free = 0  # the tick from which the link allows the next self-timed round
         self.training = False
 
     # Properties for the host.
@@ -143,9 +156,11 @@ class Node(Stateful):
             return self._step(Step(tick, messages))
         if messages[0][0] in self.overlay.kinds:
             actions: list[Action] = [*self.overlay.receive(tick, messages)]
+            if self._is_due:
+                self._set_wake(tick)
             return actions if actions or not self._can_continue() else self._step(Step(tick, ()))
         actions = self.rule.receive(tick, messages)
-        self._set_wake()
+        self._set_wake(tick)
         return actions + self._step(Step(tick, ())) if self.wake <= tick else actions
 
     def handle(self, event: Event) -> list[Action]:
@@ -155,13 +170,16 @@ class Node(Stateful):
             return self._step(cast(Step, event))
         if kind is CycleStarted:
             return self._begin(cast(CycleStarted, event))
+        if isinstance(event, Uploading):
+            self._link_free += event.ticks
+            return []
         rule: Any = self.rule
         actions = {
             Trained: rule.end_training,
             GroupAveraged: rule.averaged,
             GroupAbandoned: rule.abandoned,
         }[kind](event)
-        self._set_wake()
+        self._set_wake(event.tick)
         return actions
 
     def _begin(self, event: CycleStarted) -> list[Action]:
@@ -172,7 +190,7 @@ class Node(Stateful):
         if learn and rule is not None and rule.follows_rounds:
             rule.busy = self.training
             rule.begin_cycle(self._cycle)
-        if offsets and not stepped:
+        if offsets and not stepped and not (self._learns and self._has_graph_for_each_round()):
             self._offset, self._step_at = 0, tick + offsets[0] * self._pace.hop
         elif self._learns:
             self._round = tick
@@ -206,14 +224,11 @@ class Node(Stateful):
                 actions += rule.begin(tick, self._cycle)
             elif tick >= rule.wake:
                 actions += rule.alarm(tick)
-        self._set_wake()
+        self._set_wake(tick)
         return actions
 
     def _run_rule(self, rule: Rule, tick: int) -> list[Action]:
-        """Handle the rule's deadline and the start of a round, when there are no common cycles.
-
-        A round can then last longer than a cycle, in which case the next round is skipped.
-        """
+        """Handle the rule's deadline and the start of a round, when there are no common cycles."""
         actions = rule.alarm(tick) if tick >= rule.wake else []
         if tick < self._round:
             return actions
@@ -221,13 +236,40 @@ class Node(Stateful):
         if rule.waits_in_vain():
             actions = actions + rule.alarm(tick)
         rule.busy = self.training
-        if not rule.follows_rounds and (
-            (self.training and not (rule.trains_as_hub and self.is_hub))
-            or rule.wake != NEVER
-            or any(type(one) is Train for one in actions)
-        ):
+        if rule.follows_rounds:
+            return actions + rule.begin(tick, self._cycle)
+        if self._pace.self_timed:
+            self._is_due = True
+            # The host must first carry out the end of the last round.
+            return actions or self._begin_if_ready(rule, tick)
+        if self._is_in_round(rule) or any(type(one) is Train for one in actions):
             return actions
         return actions + rule.begin(tick, self._cycle)
+
+    def _is_in_round(self, rule: Rule) -> bool:
+        return rule.wake != NEVER or (self.training and not (rule.trains_as_hub and self.is_hub))
+
+    def _begin_if_ready(self, rule: Rule, tick: int) -> list[Action]:
+        """Begin the self-timed round that is due, unless the rule or the link is still busy."""
+        if tick < self._link_free or self._is_in_round(rule):
+            return []
+        self._is_due = self._learns = False
+        self._link_free = tick
+        number = rule.number_round(tick)
+        if self._has_graph_for_each_round():
+            for offset in self.overlay.offsets:
+                self.overlay.advance(offset, tick, number)
+        return rule.begin(tick, self._cycle)
+
+    def _has_graph_for_each_round(self) -> bool:
+        """Whether the overlay looks up its peers by a number, which must then be that of the round.
+
+        A node whose rounds take two cycles would otherwise use only every second graph.
+        """
+        rule = self.rule
+        if rule is None or not self._pace.self_timed or self.overlay.ticks:
+            return False
+        return rule.needs == PEERS and not rule.follows_rounds
 
     def _can_continue(self) -> bool:
         """Whether the overlay can take its next step early, because it waits for nothing.
@@ -250,7 +292,9 @@ class Node(Stateful):
             self._round = tick + (overlay.ticks - offsets[now]) * hop
         return actions
 
-    def _set_wake(self) -> None:
+    def _set_wake(self, tick: int) -> None:
+        if self._is_due and self.rule is not None and not self._is_in_round(self.rule):
+            self._round = min(self._round, max(tick + 1, self._link_free))
         wake = self._step_at if self._step_at < self._round else self._round
         if self.rule is not None and self.rule.wake < wake:
             wake = self.rule.wake

@@ -80,6 +80,10 @@ class Overlay(Stateful):
         """Return the ids that the node can exchange models with, without itself."""
         return self.view
 
+    def knows_senders(self) -> bool:
+        """Whether about as many nodes have this one as a peer as it has peers, in every round."""
+        return False
+
     def weights(self) -> Mapping[int, int] | None:
         """Return the weights in this cycle's average, by id, the node's own included.
 

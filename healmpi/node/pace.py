@@ -27,6 +27,7 @@ class Pace(NamedTuple):
       sent in
     - handover: time allowed for fetching a whole model, if the rule sends less; otherwise 0
     - hubs_change: the overlay elects hubs, so nobody waits for one that it has replaced
+    - slot: with `self_timed`, the whole cycles that a round takes on the slowest link; otherwise 0
     """
 
     hop: int = 1
@@ -39,11 +40,21 @@ class Pace(NamedTuple):
     start_lag: int = 0
     handover: int = 0
     hubs_change: bool = False
+    slot: int = 0
+
+    @property
+    def self_timed(self) -> bool:
+        """Whether a node begins a round as soon as its rule and its link allow, see node.py."""
+        return self.slot > 0
 
     @property
     def in_step(self) -> bool:
         """Whether all nodes reach each point of a round in the same tick, as in lockstep."""
         return not self.lag
+
+    def exchange(self, peers: int) -> int:
+        """Return how long most nodes need to train, and to send a model to so many peers."""
+        return self.work + self.hop + peers * (self.model_hop - self.hop)
 
     def longer(self, each: int, models: int = 0) -> Pace:
         """This pace with more time for each message, and further time for those with a model."""

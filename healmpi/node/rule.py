@@ -93,7 +93,7 @@ class Rule(Stateful):
     - kinds: kinds of all messages that it sends
     - message_vectors: names of the vectors in a message, each as long as the model, which is first
     - most_receivers: number of peers to which a node sends its model in a round; 0: its `fanout`,
-      or its whole view. The default period allows for them
+      or its whole view. In a run of `run.cycles`, the default period allows for them
     - ticks: length of a round, unless it depends on options (`round_ticks`)
     - asynchronous: it also works if messages take any time and nodes begin cycles at any time
     - open_membership: it also works if nodes with any ids come and go, as in `healmpi.Peer` and
@@ -161,6 +161,7 @@ class Rule(Stateful):
     _participants: Any = None
     _lineage: Lineage | None = None
     _cycle: int = 0
+    _self_timed_round: int = 0  # the number of the present or last one; 0: there was none
 
     def __init__(self, setup: Setup):
         self.node = setup.node
@@ -224,21 +225,13 @@ class Rule(Stateful):
         return cls.ticks
 
     @classmethod
-    def round_time(cls, settings: Any, pace: Pace, hubs: int) -> int:
+    def round_time(cls, settings: Any, pace: Pace, partners: int, /) -> int:
         """Return the usual length of a round in ticks, or 0 if no node waits for others.
 
-        Nodes that wait for each other can drift apart by this much.
+        In a run of `run.cycles` a cycle is at least as long. With hubs, nodes can drift apart by
+        this much.
 
-        hubs: intended number of hubs.
-        """
-        return 0
-
-    @classmethod
-    def least_period(cls, pace: Pace, peers: int) -> int:
-        """Return how many ticks a round needs before the next one should begin.
-
-        It is part of the default of `clock.period_s`. 0: the next round need not wait for this one.
-        peers: largest number of nodes that a node sends to.
+        partners: the intended number of hubs; without hubs, the largest number of a node's peers
         """
         return 0
 
@@ -248,6 +241,24 @@ class Rule(Stateful):
 
     def begin_cycle(self, cycle: int) -> None:
         """Note that a cycle has begun, before the overlay's step. Only with `follows_rounds`."""
+
+    def number_round(self, tick: int) -> int:
+        """Number the self-timed round that is about to begin. Only the node calls this."""
+        self._self_timed_round = self._number_after(self._self_timed_round, tick)
+        return self._self_timed_round
+
+    def _number_after(self, last: int, tick: int) -> int:
+        return last + 1
+
+    @property
+    def _round_number(self) -> int:
+        """The number of the present round. Unless rounds are self-timed, it is that of its cycle."""
+        return self._self_timed_round or self._cycle
+
+    def _with_cycles(self, messages: Iterable[Message]) -> Iterable[Message]:
+        """Return messages that have the numbers of rounds with cycles instead, for their ages."""
+        lead = self._cycle - self._round_number
+        return [one._replace(cycle=one.cycle + lead) for one in messages] if lead else messages
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
         """Start a round."""

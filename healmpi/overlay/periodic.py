@@ -56,5 +56,8 @@ class PeriodicNode(Overlay):
         self.view = self._topology.links(self.node, self._step)
         return []
 
+    def knows_senders(self) -> bool:
+        return True
+
     def weights(self) -> Mapping[int, int] | None:
         return self._topology.weights(self.node, self._step)

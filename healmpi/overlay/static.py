@@ -46,6 +46,9 @@ class Static(Overlay):
     def is_hub(self) -> bool:
         return self.node in self._hubs
 
+    def knows_senders(self) -> bool:
+        return True
+
     def followers(self) -> int:
         return len(set(self.view).difference(self._hubs)) if self.is_hub() else 0
 

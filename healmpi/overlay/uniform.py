@@ -70,6 +70,9 @@ class UniformNode(Overlay):
         self.view = self._topology.sample(self.node, cycle, self._rng)
         return []
 
+    def knows_senders(self) -> bool:
+        return bool(self._topology.settings.sampling != LOCAL)
+
 
 class Uniform(Topology):
     """Random neighbours, new ones in each cycle."""

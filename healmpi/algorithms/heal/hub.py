@@ -86,6 +86,8 @@ class Hub(Part):
         # An overlay takes its steps early only if messages take longer than a tick.
         ahead = rule.overlay.head_start * pace.hop if pace.hop > 1 else 0
         behind = pace.start_lag if self._trains_on or self._begins_with_all() else 0
+        if pace.self_timed and rule.overlay.followers():
+            behind += pace.scatter  # a server begins while its answers are still leaving
         return self.collecting(rule.settings, pace) + max(ahead, behind)
 
     def _begins_with_all(self) -> bool:

@@ -109,5 +109,5 @@ class RealTimeClock(Timing):
         """The clock with the timing that the run had, instead of the one measured anew."""
         pace, period, phases, precision, *round_trip = state["real_time"][0]
         timing = {"period": period, "phases": phases, "precision": precision}
-        timing["is_former"] = len(pace) < len(Pace._fields)
+        timing["is_former"] = len(pace) <= Pace._fields.index("hubs_change")
         return replace(self, pace=Pace(*pace), round_trip=sum(round_trip), **timing)

@@ -25,7 +25,7 @@ import numpy as np
 
 from healmpi.files.nesting import parse_json
 from healmpi.messages import KIND_OF, named
-from healmpi.node import CycleStarted, Event, GroupAbandoned, GroupAveraged, Step
+from healmpi.node import CycleStarted, Event, GroupAbandoned, GroupAveraged, Step, Uploading
 from healmpi.node.pace import Pace
 
 CHUNK = 2**20
@@ -53,6 +53,7 @@ class Code(IntEnum):
     PACED = 10  # the node's timeouts were adapted to the network: the fields of Pace
     RETURNED = 11  # the node's rank is back after its death: its incarnation and id by then
     RESTARTED = 12  # the node restarted: cycle, whether it asks, and if so `KnownIds.as_numbers`
+    UPLOADING = 13  # the node's link is busy with what it has sent: for how many ticks
 
 
 @functools.cache
@@ -118,6 +119,8 @@ class Journal:
             self.put(Code.RECEIVED, node, event.tick, more)
         elif isinstance(event, CycleStarted):
             self.put(Code.BEGUN, node, event.tick, (event.cycle, int(event.learn)))
+        elif isinstance(event, Uploading):
+            self.put(Code.UPLOADING, node, event.tick, (event.ticks,))
         elif isinstance(event, GroupAveraged):
             self.put(Code.AVERAGED, node, event.tick, (event.epoch,))
         elif isinstance(event, GroupAbandoned):

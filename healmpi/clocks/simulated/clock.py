@@ -33,7 +33,8 @@ class SimulatedClock(Timing):
 
     def state(self) -> dict[str, Any]:
         """The entries that `resumed` needs in the state of a host."""
-        return {"rehearsed": self.rehearsed, "begun": (self.period, self.is_former)}
+        begun = Begun(self.period, self.is_former, self.pace.slot)
+        return {"rehearsed": self.rehearsed, "begun": tuple(begun)}
 
     def resumed(self, state: dict[str, Any]) -> Clock:
         """A run keeps the pace and period with which it began."""

@@ -98,6 +98,8 @@ class SimulatedDriver(EventDriver):
         if self._checks is not None:
             self._checks(node, Step(tick, messages), tick, self._end, actions)
         rest = self._transport.act(node.id, tick, actions) if actions else ()
+        if actions:
+            self._tell_uploading(node, tick)
         times = self._recorder.times
         if not rest and node.wake == wake and not (node.is_idle and node.id in times.at_work):
             return False

@@ -23,7 +23,8 @@ from healmpi.algorithms import ask_for_model, averages
 from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_of
 from healmpi.messages import MODEL, PROOF, Kind
-from healmpi.node import ALONE, HUBS, PEERS, Rule
+from healmpi.node import ALONE, HUBS, PEERS, MixingRule, Rule
+from healmpi.node.synchronizers import ROUND_NOTICE
 from healmpi.overlay.standby import Standby
 from healmpi.overlay.topology import Topology
 from healmpi.plugins.finding import (
@@ -184,6 +185,7 @@ class ChosenProtocol:
     - restarts_ask: whether nodes that restart or join can ask others for a model
     - churn_asks: whether the newcomers of churn do, since their rule would not fetch one
     - renews_ids: whether the newcomers of churn get new ids
+    - self_timed: whether, if anything takes time, a node begins its rounds as soon as it can
     """
 
     topology: Topology
@@ -196,6 +198,7 @@ class ChosenProtocol:
     restarts_ask: bool = False
     churn_asks: bool = False
     renews_ids: bool = False
+    self_timed: bool = False
 
     @property
     def open_membership(self) -> bool:
@@ -216,6 +219,8 @@ class ChosenProtocol:
         kinds = [*self.topology.sent_kinds, *self.rule.kinds]
         if self.rule.needs == HUBS and asks:
             kinds.append(MODEL_REQUEST)
+        if self.self_timed and issubclass(self.rule, MixingRule):
+            kinds.append(ROUND_NOTICE)
         if self.has_ledger:
             kinds.append(PROOF)
         if self.restarts_ask:

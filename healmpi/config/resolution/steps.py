@@ -24,7 +24,7 @@ from healmpi.config.resolution.learning import (
     resolve_task,
 )
 from healmpi.config.resolution.privacy import resolve_randomness
-from healmpi.config.sections import NO_LEDGER, SECTIONS
+from healmpi.config.sections import COMMON, NO_LEDGER, SECTIONS
 from healmpi.datasets.local_files import LocalFiles
 from healmpi.faults import plan, restarts
 from healmpi.faults.node_ids import MOST_PLACES
@@ -89,6 +89,7 @@ def resolve(
         restarts_ask=churn_asks or (sends_messages and restarts.may_ask(plan.events_of(faults))),
         churn_asks=churn_asks,
         renews_ids=plan.wants_new_ids(faults) and _takes_new_ids(draft, protocol),
+        self_timed=draft.sections["run"].seconds > 0 or draft.sections["clock"].phases != COMMON,
         data=data,
         partition=partition,
         model=model,

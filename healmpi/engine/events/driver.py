@@ -15,7 +15,7 @@ from healmpi.engine.driver import Context, Driver
 from healmpi.engine.events.schedule import EventSchedule
 from healmpi.learning.learners.learner import TrainResult
 from healmpi.messages import Message
-from healmpi.node import CycleStarted, Event, Node, Step
+from healmpi.node import CycleStarted, Event, Node, Step, Uploading
 from healmpi.transport.interface import TickEnd
 
 
@@ -26,6 +26,8 @@ class EventDriver(Driver):
         super().__init__(context)
         self._schedule, self._last_tick = schedule, budget.last_tick(context.config)
         self._cycle, self._learns = 0, False
+        clock = context.transport.clock
+        self._pacing_links = clock.links if clock.pace.self_timed else None
 
     @abstractmethod
     def _process(self, closed: TickEnd, end: int) -> int:
@@ -86,6 +88,13 @@ class EventDriver(Driver):
     def _handle(self, node: Node, tick: int, event: Event) -> None:
         super()._handle(node, tick, event)
         self._schedule.call(node.id, node.wake)
+        self._tell_uploading(node, tick)
+
+    def _tell_uploading(self, node: Node, tick: int) -> None:
+        """Tell a self-timed node how long its link needs for what it has just sent."""
+        links = self._pacing_links
+        if links is not None and (ticks := links.take_uploading(node.id)):
+            self._handle(node, tick, Uploading(tick, ticks))
 
     def _hand_out(self, results: Sequence[TrainResult], tick: int) -> None:
         # Nodes that crashed during their training get no result.

@@ -316,6 +316,8 @@ def _from_8(host: State, run: Run) -> State:
             state["own"] = _WITHOUT_REQUESTS | {"_sent_parts": {}} | own
         elif {"_echoes", "_notices"} <= own.keys():  # the probes of heal-fast
             own.setdefault("_cycles", {})
+        elif {"_step_at", "_offset", "_learns"} <= own.keys():  # a node in the middle of a cycle
+            state["own"] = {"_is_due": False, "_link_free": 0} | own
         elif {"backward", "_unanswered"} <= own.keys():  # Elevator
             own["healing"] = None
         elif {"entries", "_rng", "size"} <= own.keys():  # Newscast
