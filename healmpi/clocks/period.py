@@ -17,8 +17,11 @@ from healmpi.transport.clock import LONGEST_RUN, TICKS_IN_S
 UNEVEN = 1.5
 """How many times the average number of models a node may get from peers that choose at random."""
 
-MOST_CYCLES_IN_ROUND = 16
-"""Where the overlay has no step to make, more cycles would only cost time and rows of results."""
+CYCLES_IN_SENDING = 4
+"""Cycles of a race in the time that a usual link needs for a round's messages.
+
+Links that are this much faster still have a cycle for each round. More would slow the simulation.
+"""
 
 
 def lockstep_cycle(chosen: Chosen, learns: bool) -> int:
@@ -82,16 +85,26 @@ def whole_round(chosen: Chosen, pace: Pace, training: int, way: int) -> int:
     return overlay + max(way, training, waiting) + 1
 
 
-def short_period(chosen: Chosen, pace: Pace, training: int, transfer: int, whole: int) -> int:
-    """The period of a run of a given duration. It is the time in which nothing can be repeated.
+def short_period(chosen: Chosen, pace: Pace, training: int, links: Links | None, load: Load) -> int:
+    """The period of a run of a given duration, in which a round takes as many cycles as it needs.
 
-    - training: that of the fastest nodes
-    - transfer: that of one message on a usual link
-    - whole: a round on the slowest link
+    It is so short that hardly a node could repeat its round sooner.
+
+    training: that of the fastest nodes
     """
     overlay = chosen.overlay_ticks * pace.hop
-    period = max(overlay + 1, pace.hop, training, transfer)
-    return period if overlay else max(period, whole // MOST_CYCLES_IN_ROUND)
+    sending = 0 if links is None else _part_of_sending(chosen, pace, links, load)
+    return max(overlay + 1, pace.hop, training, sending)
+
+
+def _part_of_sending(chosen: Chosen, pace: Pace, links: Links, load: Load) -> int:
+    """A part of the time in which the busiest node sends the messages of a round."""
+    one_model = links.usual(load.usual)
+    if is_among_peers(chosen):
+        return min(one_model, links.usual(load.traffic) // CYCLES_IN_SENDING)
+    part = (pace.scatter if has_clients(chosen) else one_model) // CYCLES_IN_SENDING
+    # Hubs and servers are replaced in the steps of an overlay, which must not wait for a round.
+    return min(one_model, part) if chosen.overlay_ticks else part
 
 
 def check_period(config: Config, period: int, overlay: int) -> None:

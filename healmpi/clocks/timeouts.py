@@ -149,25 +149,26 @@ def durations_of(
     samples = load.of_nodes if is_fitted and load.of_nodes else [load.samples] * config.run.nodes
     pace = pace._replace(work=machines.waited_for(patience, samples))
     training = machines.waited_for(1.0 - patience, samples)
-    way = transfer = 0
+    way = real_way = transfer = 0
     if needs is not None:
         pace = _in_real_time(config, pace, needs, hosted)
         training = max(training, needs.work)
         models = load.traffic / load.whole if load.whole and is_among_peers(chosen) else 1
         way = way_of(needs.round_trip) + math.ceil(hosted * models * needs.transfer)
-        transfer = way  # nodes do not see the queues of the real network
+        real_way = way
     else:
         pace = pace.longer(given_slack(config.clock))
     if links is not None:
         way += pace.hop + time_on_links(chosen, links, load)
-        transfer += links.usual(load.usual)
+        transfer = links.usual(load.usual)
     waits = pace.work > 0 or given_slack(config.clock) > 0
     takes_time = links is not None or needs is not None or waits
     in_lockstep = lockstep_cycle(chosen, chosen.rule.learns)
     period = begun.period if begun else round(TICKS_IN_S * config.clock.period_s)
     whole = whole_round(chosen, pace, training, way) if takes_time else in_lockstep
     if config.run.seconds and takes_time:
-        period = period or short_period(chosen, pace, training, transfer, whole)
+        # Nodes do not see the queues of a real network, so there a cycle must let them drain.
+        period = period or max(real_way, short_period(chosen, pace, training, links, load))
     period = period or whole
     check_period(config, period, chosen.overlay_ticks * pace.hop)
     phases = phases_of(config, period)

@@ -227,6 +227,8 @@ class MixingRule(Rule):
         self._peers = peers
         # A neighbour can be ahead of this node, so some messages may have arrived already.
         self._heard = {source for _, source in self._received}
+        if self._notices:
+            self._heard |= self._notices.senders()
         self._latest = tick + self.pace.lag + self.pace.exchange(len(peers))
         notices: list[Action] = []
         if synchronizer := self._synchronizer:

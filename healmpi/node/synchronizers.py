@@ -100,6 +100,10 @@ class Notices(Synchronizer):
         # By round and sender: until when to wait for the sender; 0: it has nothing more to send.
         self._awaited: dict[int, dict[int, int]] = {}
 
+    def senders(self) -> set[int]:
+        """Return the nodes that have announced the present round or a later one."""
+        return {sender for senders in self._awaited.values() for sender in senders}
+
     def next_round(self, last: int, tick: int, pace: Pace) -> int:
         number = self._newest if last < self._least else last + 1
         self._awaited = {one: senders for one, senders in self._awaited.items() if one >= number}

@@ -101,8 +101,28 @@ def measure(seed: int, *further: str) -> Measured:
     return Measured(load_of(run), pause_of(run) if heals else 0.0, options)
 
 
+def longest_backlog(seed: int) -> float:
+    """The longest queue at a link in a race of seconds, in rounds on the slowest link."""
+    rng = random.Random(seed)
+    profile = rng.choice(sorted(PROFILES))
+    options = *BASE, f"run.algorithm={rng.choice(OTHERS)}", f"run.nodes={2 * rng.randint(4, 12)}"
+    options += f"run.seed={seed}", f"network.profile={profile}", *PROFILES[profile]
+    options += (f"clock.phases={rng.choice(('common', 'random'))}",)
+    round_s = simulate(*options, "run.cycles=1").rows[0].time_s
+    run = simulate(*options, f"run.seconds={12 * round_s}")
+    busy = np.nan_to_num(np.hstack([column(run, "uplink_s"), column(run, "downlink_s")]))
+    backlog, longest = np.zeros(busy.shape[1]), 0.0
+    for queued in busy:
+        backlog = np.maximum(0, backlog + queued - run.rows[0].time_s)
+        longest = max(longest, backlog.max())
+    return longest / round_s
+
+
 if __name__ == "__main__":
     found = [measure(seed) for seed in range(int(sys.argv[1]))]
     for name in ("load", "pause"):
         for one in sorted(found, key=lambda one: -getattr(one, name))[:8]:
             print(f"{name} {getattr(one, name):.2f}: {' '.join(one.options)}")
+    backlogs = {seed: longest_backlog(seed) for seed in range(len(found))}
+    for seed in sorted(backlogs, key=backlogs.get, reverse=True)[:8]:
+        print(f"backlog {backlogs[seed]:.2f}: seed {seed}")
