@@ -283,6 +283,8 @@ def _cells(row: Row) -> list[str]:
 def _spread(values: Sequence[float]) -> str:
     if not values:
         return "-"
+    if any(map(math.isinf, values)):
+        return "diverged"
     deviation = f" sd {statistics.stdev(values):.4f}" if len(values) > 1 else ""
     return f"{statistics.mean(values):.4f}{deviation}"
 
