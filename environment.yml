@@ -30,6 +30,7 @@ dependencies:
   - h5netcdf>=1.7
   - networkx>=3.5
   - scipy>=1.16.1
+  - pylatexenc>=2.10
   # the scripts in jobs/benchmarks
   - tabulate>=0.9
   - pip

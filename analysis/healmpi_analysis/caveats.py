@@ -1,12 +1,12 @@
-"""Says where a report compares runs under unlike conditions: other ids of newcomers, or a handicap.
+"""Says what a reader of a comparison must know: diverged seeds, other ids of newcomers, a handicap.
 
-Files before schema 1.18 do not record these, and get no caveat.
+Files before schema 1.18 do not record the last two, and get no caveat on them.
 """
 
 from collections.abc import Iterator, Sequence
 
 from healmpi_analysis.formatting import listed
-from healmpi_analysis.groups import name_of
+from healmpi_analysis.groups import group_records, name_of
 from healmpi_analysis.records import Record, by
 from healmpi_analysis.results.caveats import NEWCOMER_IDS, handicaps_in
 
@@ -19,11 +19,24 @@ _WHAT_NEWCOMERS_DO = {
 def caveats_on(runs: Sequence[Record]) -> list[str]:
     """The sentences for runs that stand side by side, each once."""
     scenarios = by(runs, lambda run: run.scenario).values()
-    sentences = [sentence for alike in scenarios for sentence in _unlike_churn(alike)]
+    sentences = [divergence_in(runs)]
+    sentences += [sentence for alike in scenarios for sentence in _unlike_churn(alike)]
     sentences += [
         f"Handicap: {handicap}." for run in runs for handicap in handicaps_in(run.facts.provenance)
     ]
-    return list(dict.fromkeys(sentences))
+    return list(dict.fromkeys(filter(None, sentences)))
+
+
+def divergence_in(runs: Sequence[Record]) -> str:
+    """Say which groups of these runs have diverged with how many seeds; '' if none has."""
+    if not any(run.has_diverged for run in runs):
+        return ""
+    counts = [
+        f"{group.label} ({group.diverged} of {len(group.one_of_each_seed)})"
+        for group in group_records(runs)
+        if group.diverged
+    ]
+    return f"Seeds that diverged count with the scores that they got: {'; '.join(counts)}."
 
 
 def _unlike_churn(runs: Sequence[Record]) -> Iterator[str]:

@@ -36,6 +36,7 @@ _QUESTIONS = ("paired", "hubs", "first", "survive", "cost", "heal", "machine", "
 
 _LIBRARIES = (
     "pandas", "xarray", "h5netcdf", "matplotlib", "networkx", "scipy", "h5py", "numpy", "tqdm",
+    "pylatexenc",
 )  # fmt: skip
 
 

@@ -1,12 +1,16 @@
 """Draws and saves the figures of a report: the main one, and those of the questions that were named."""
 
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
+
+import numpy as np
 
 from healmpi_analysis import page, terminal
+from healmpi_analysis.caveats import divergence_in
 from healmpi_analysis.contest.figure import map_picture
 from healmpi_analysis.contest.profile import profile_picture
 from healmpi_analysis.contest.results import Contest
-from healmpi_analysis.figures.curves import Curves
+from healmpi_analysis.figures.curves import BYTES, Curves
 from healmpi_analysis.figures.picture import Picture
 from healmpi_analysis.figures.style import house_style
 from healmpi_analysis.folder import Folder
@@ -48,6 +52,8 @@ class Drawing:
         of_hubs = []
         asked = self._asked(questions, detailed)
         for question, result, picture in terminal.progress(asked, "drawing", "figure", quiet=quiet):
+            if picture.run is None and (divergence := divergence_in(result.task.records)):
+                picture = replace(picture, caption=f"{picture.caption} {divergence}")
             html = self._saved(picture, result.place, is_folded=question == ALL)
             if question == HUBS:
                 of_hubs.append((result, picture, html))
@@ -60,10 +66,24 @@ class Drawing:
         curves = Curves.of_scores(result.settings, self._algorithms)
         wide = curves.picture(columns=2)
         result.figures[""] = [self._saved(wide, result.place)]
-        for width, picture in ("one-column", curves.picture(columns=1)), ("two-columns", wide):
-            name = f"paper/{result.place}figure-{width}.pdf"
-            self._folder.save(name, picture.pdf())
-            self._drawn.for_paper.append(name)
+        self._save_for_paper(f"paper/{result.place}figure", curves, wide)
+
+        sent = [BYTES.at(run).iloc[-1] for group in curves.groups for run in group.runs]
+        if np.sum(sent) > 0:  # nan if a file is too old to know them
+            over_bytes = Curves.of_scores(result.settings, self._algorithms, BYTES)
+            stem = f"paper/{result.place}bytes"
+            self._save_for_paper(stem, over_bytes, over_bytes.picture(columns=2))
+
+    def _save_for_paper(self, stem: str, curves: Curves, wide: Picture) -> None:
+        """Save a figure in both widths, and its caption. wide: that for two columns."""
+        files: dict[str, bytes | str] = {
+            f"{stem}-one-column.pdf": curves.picture(columns=1).pdf(),
+            f"{stem}-two-columns.pdf": wide.pdf(),
+            f"{stem}-caption.tex": curves.latex_caption(),
+        }
+        for name, data in files.items():
+            self._folder.save(name, data)
+        self._drawn.for_paper += files
 
     def _saved(self, picture: Picture, folder: str, is_folded: bool = False) -> str:
         """Save the files of a picture, and return its HTML."""

@@ -4,11 +4,13 @@ Spreadsheets run a cell as a formula if it begins with =, +, - or @, even in quo
 cell gets an apostrophe in front, which is the usual protection.
 """
 
+import functools
 import re
 import unicodedata
 from typing import Any
 
 import pandas as pd
+from pylatexenc.latexencode import get_builtin_uni2latex_dict
 
 # Apostrophes in front count too, so that `from_csv_cell` can tell which one was added.
 _FORMULA = re.compile(r"'*\s*[=+\-@]")
@@ -65,20 +67,54 @@ _LATEX = str.maketrans(
 )  # fmt: skip
 
 
-def _greek(letter: str) -> str:
-    """The command for a Greek letter, which pdflatex refuses as text."""
-    _, case, _, name = unicodedata.name(letter).replace("LAMDA", "LAMBDA").split()
-    return rf"\ensuremath{{\{name.lower() if case == 'SMALL' else name.title()}}}"
+_OWN_SIGNS = "±×†"
+"""Our tables use these, and pdflatex knows them."""
+
+_USUAL = "αβγδεζηθικλμνξπρστυφχψωΓΔΘΛΞΠΣΦΨΩ≤≥≠≈∞→←↔"
+"""Their commands need no package, so they get no fallback that would clutter the source."""
+
+_UNUSABLE = "ɛΐϒ♭♮♯⊏⊐⟿"
+"""Their commands in pylatexenc exist but fail: outside a formula, or without a package."""
+
+_COMMANDS = re.compile(r"\\[A-Za-z]+")
+
+_ENCODINGS = {
+    "T1": re.compile(r"(?i)\\(k|dh|th|dj|ng|guil\w+|quote\w+base)\b"),
+    "T2A": re.compile(r"(?i)\\cyr"),
+}
+"""Commands that work only in another font encoding than the default one."""
 
 
-_LATEX |= {ord(letter): _greek(letter) for letter in "αβγδεζηθικλμνξπρστυφχψωΓΔΘΛΞΠΣΦΨΩ"}
+@functools.cache
+def _latex_character(character: str) -> str:
+    """Return LaTeX for a character beyond ASCII, which compiles whatever packages are loaded.
+
+    Half of pylatexenc's commands need a package. Without it, or without any command, XeTeX and
+    LuaTeX get the character itself, and pdflatex prints its code point.
+    """
+    if character in _OWN_SIGNS:
+        return character
+    code = get_builtin_uni2latex_dict().get(ord(character))
+    fallback = rf"\ifdefined\Umathchar {character}\else[U+{ord(character):04X}]\fi"
+    if code is None or character in _UNUSABLE:
+        return f"{{{fallback}}}"
+    if character in _USUAL:
+        return code if code.endswith("}") else f"{code}{{}}"
+    needed = [command for command in _COMMANDS.findall(code) if command != r"\ensuremath"]
+    for encoding, commands in _ENCODINGS.items():
+        if commands.match(code):
+            code = rf"\fontencoding{{{encoding}}}\selectfont{code}"
+    for command in dict.fromkeys(needed):
+        code = rf"\ifdefined{command}{{{code}}}\else{fallback}\fi"
+    return f"{{{code}}}"
 
 
 def latex(text: str) -> str:
     """Return a text for LaTeX, such as a cell of a table."""
-    text = _one_line(text).translate(_LATEX)
+    text = unicodedata.normalize("NFC", _one_line(text)).translate(_LATEX)
     # Two hyphens would become a dash, and two apostrophes a quotation mark.
     text = re.sub(r"([-',])(?=\1)", r"\1{}", text)
+    text = re.sub(r"[^\x00-\x7f]", lambda found: _latex_character(found[0]), text)
     # At the start of a row, these would be arguments of the \\ that ends the row before.
     return f"{{}}{text}" if text.lstrip().startswith(("[", "*")) else text
 

@@ -5,8 +5,8 @@ Sizes are decimal: 1 kB is 1000 B. Only the message sizes of benchmarks are in p
 
 import math
 import textwrap
-from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import ClassVar
 
 import pandas as pd
@@ -183,7 +183,7 @@ class Underlined(str):
 
 
 class TwoLines(str):
-    """The text of a cell whose second part stands below the first on a page."""
+    """The text of a cell whose second part stands below the first on a page and in LaTeX."""
 
     lines: tuple[str, str]
 
@@ -197,6 +197,9 @@ def emphasized(cell: object, kind: str, escape: Callable[[str], str]) -> str:
     """Return a cell for a kind of file, in bold or underlined if it is so."""
     if kind == "html" and isinstance(cell, TwoLines):
         return "<br>".join(map(escape, cell.lines))
+    if kind == "tex" and isinstance(cell, TwoLines):
+        lines = r" \\ ".join(map(escape, cell.lines))
+        return rf"\begin{{tabular}}[t]{{@{{}}r@{{}}}}{lines}\end{{tabular}}"
     return getattr(cell, "forms", {}).get(kind, "{}").format(escape(str(cell)))
 
 
@@ -232,6 +235,10 @@ class Table:
     columns: tuple[Column, ...]
     scores: tuple[str, ...] = ()
     shown: Sequence[dict] | None = None
+
+    def with_remark(self, remark: str) -> Table:
+        """Return the table with a further sentence in its note."""
+        return replace(self, note=f"{self.note} {remark}".strip())
 
     def rows(self) -> list[list[str]]:
         """Return the texts, row by row."""
@@ -287,7 +294,7 @@ class Table:
         headers = [textwrap.wrap(column.header, _HEADER_LETTERS) for column in self.columns]
         rows = self.rows()
         widths = [
-            max(map(len, [*header, *(row[place] for row in rows)]), default=0)
+            max(map(len, [*header, *_lines(row[place] for row in rows)]), default=0)
             for place, header in enumerate(headers)
         ]
         kind = "table" if len(_blocks(widths, _ONE_COLUMN)) == 1 else "table*"
@@ -320,6 +327,10 @@ def _blocks(widths: Sequence[int], most: float) -> list[list[int]]:
             blocks.append([0])
         blocks[-1].append(place)
     return blocks
+
+
+def _lines(cells: Iterable[str]) -> list[str]:
+    return [line for cell in cells for line in getattr(cell, "lines", [cell])]
 
 
 def _stacked(lines: Sequence[str]) -> str:

@@ -54,6 +54,7 @@ class Group:
 
     - label: name of the group, unique among the groups that were formed together
     - variant: the label without the scenario
+    - scenario: the faults, in words that are true of all groups that have them
     - runs: at least one, sorted by seed and ranks
     """
 
@@ -87,6 +88,16 @@ class Group:
     def ends_at_goal(self) -> bool:
         return self.runs[0].ends_at_goal
 
+    @property
+    def diverged(self) -> int:
+        """The number of seeds with which a model has diverged."""
+        return sum(run.has_diverged for run in self.one_of_each_seed)
+
+    @property
+    def divergence(self) -> str:
+        """The remark for a cell of a table, '2 of 6 diverged'; '' if no seed has."""
+        return f"{self.diverged} of {len(self.one_of_each_seed)} diverged" if self.diverged else ""
+
     def side(self, name: str = "") -> Side:
         """The group in a comparison, by default under the name of its variant."""
         return Side(name or self.variant, [run.conditions for run in self.one_of_each_seed])
@@ -105,9 +116,14 @@ def named(record: Record, name: str) -> Record:
     return dataclasses.replace(record, facts=facts)
 
 
+def has_own_rule(record: Record) -> bool:
+    """Whether a run has a rule of the user's."""
+    return bool(record.config.get("rule.factory"))
+
+
 def is_own(record: Record) -> bool:
     """Whether a run has a rule or a topology of the user's."""
-    return bool(record.config.get("rule.factory") or record.config.get("topology.factory"))
+    return has_own_rule(record) or bool(record.config.get("topology.factory"))
 
 
 def of_full_length(groups: Sequence[Group]) -> list[Group]:
@@ -139,8 +155,13 @@ def group_records(records: Sequence[Record]) -> list[Group]:
         [(run.scenario, run.facts.config.get("faults", {})) for run in firsts]
     )
     names = _names(firsts, dict(zip((run.path for run in firsts), scenarios, strict=True)))
+    planned = by(zip(scenarios, firsts, strict=True), lambda pair: pair[0])
+    as_run = {
+        scenario: as_it_ran(scenario, *(run.facts.provenance for _, run in pairs))
+        for scenario, pairs in planned.items()
+    }
     groups = [
-        Group(label, variant, scenario, _without_seed(runs[0].config), runs)
+        Group(label, variant, as_run[scenario], _without_seed(runs[0].config), runs)
         for (label, variant), scenario, runs in zip(names, scenarios, members, strict=True)
     ]
     return sorted(

@@ -4,7 +4,7 @@
     sentences(places)          who is best, and which algorithms survive which faults
     pictures(places, "cost")   figures that answer a question; `picture.figure` shows one
 
-Runs that are not VALID are left out, unless no run is VALID. All three functions accept:
+Runs are left out as in a report. All three functions accept:
 
 - task: select the tasks whose name contains this text
 - algorithms: select these algorithms
@@ -21,6 +21,7 @@ from healmpi_analysis import verdicts
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.groups import Task, chosen, split_tasks
 from healmpi_analysis.loading import Places, records_of
+from healmpi_analysis.records import counted
 from healmpi_analysis.study.settings import settings_of, subject_of
 from healmpi_analysis.study.standings import standings_of, who_is_best
 
@@ -85,5 +86,4 @@ def pictures(
 
 def _tasks(places: Places, task: str, algorithms: Sequence[str]) -> list[Task]:
     records = [record for record in records_of(places) if len(record.series)]
-    valid = [record for record in records if record.valid]
-    return split_tasks(chosen(valid or records, [task] if task else [], algorithms))
+    return split_tasks(chosen(counted(records), [task] if task else [], algorithms))

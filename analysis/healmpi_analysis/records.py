@@ -28,6 +28,9 @@ from healmpi_analysis.source import Facts, find, open_source
 CHURN = "churn"
 """The kind of fault that replaces a node."""
 
+_DIVERGED = "of live nodes are not finite"
+"""In the files of all versions, these words are in the reason of a run that has diverged."""
+
 
 @dataclass(frozen=True)
 class Record:
@@ -149,7 +152,9 @@ class Record:
     def conditions(self) -> Conditions:
         """What decides whether the run can be judged against others."""
         known = self.facts.config, self.facts.provenance, self.scenario
-        return Conditions(*known, int(self.cycles.max(initial=0)), self.period_s, self.averages)
+        # Nodes refuse models that are not finite. That must not pass for a run that was too short.
+        averages = np.inf if self.has_diverged else self.averages
+        return Conditions(*known, int(self.cycles.max(initial=0)), self.period_s, averages)
 
     @property
     def incidents(self) -> list[str]:
@@ -161,6 +166,16 @@ class Record:
     @property
     def valid(self) -> bool:
         return self.facts.verdict == "VALID"
+
+    @property
+    def has_diverged(self) -> bool:
+        """Whether the run is INVALID because a loss was not finite."""
+        return any(_DIVERGED in reason for reason in self.facts.reasons)
+
+    @property
+    def counts(self) -> bool:
+        """Whether the run belongs into means. Divergence is a result, and not a broken run."""
+        return self.valid or (self.has_diverged and self.facts.complete)
 
     @property
     def simulated(self) -> bool:
@@ -212,6 +227,11 @@ class Record:
     def accuracy(self) -> pd.Series:
         """Mean accuracy in the evaluated cycles, index `cycle`. Empty if the task has none."""
         return self.series.get("accuracy", pd.Series(dtype=np.float64)).dropna()
+
+
+def counted(records: Sequence[Record]) -> list[Record]:
+    """Return the runs that belong into means, or all runs if none does."""
+    return [record for record in records if record.counts] or list(records)
 
 
 def by[Item](items: Iterable[Item], key: Callable[[Item], Any]) -> dict[Any, list[Item]]:

@@ -3,12 +3,14 @@
     index.html
     figures/NAME.png, .svg, .csv
     tables/NAME.csv, .md, .tex
-    paper/figure-one-column.pdf, figure-two-columns.pdf, table.tex, method.tex
+    paper/table.tex, method.tex
+    paper/figure-one-column.pdf, figure-two-columns.pdf, figure-caption.tex
+    paper/bytes-one-column.pdf, bytes-two-columns.pdf, bytes-caption.tex
 
 With several tasks, each has its own folder in `figures` and `paper`. Runs that are not VALID are
-listed on the page and left out of figures and tables, unless the caller includes them or no run is
-VALID. A file that cannot be read does not stop the report; the page gives the reason. The new report
-replaces the old one only when it is complete (folder.py).
+listed on the page and left out of figures and tables, unless they have diverged, the caller includes
+them, or there are no others. A file that cannot be read does not stop the report; the page gives the
+reason. The new report replaces the old one only when it is complete (folder.py).
 """
 
 import re
@@ -20,7 +22,7 @@ from pathlib import Path
 import pandas as pd
 
 from healmpi_analysis import escaping, healed, page, run_list, sections
-from healmpi_analysis.caveats import caveats_on
+from healmpi_analysis.caveats import caveats_on, divergence_in
 from healmpi_analysis.contest import tables as contest_tables
 from healmpi_analysis.contest.results import contest_of
 from healmpi_analysis.errors import AnalysisError
@@ -29,7 +31,7 @@ from healmpi_analysis.formatting import Table
 from healmpi_analysis.groups import DETAILED, chosen, group_records, split_tasks
 from healmpi_analysis.metrics import final_distance
 from healmpi_analysis.paired import texts as paired_texts
-from healmpi_analysis.records import Reading, Record, read_all, without_damaged
+from healmpi_analysis.records import Reading, Record, counted, read_all, without_damaged
 from healmpi_analysis.sections import ALL, FIRST, HEADINGS, HUBS, PAIRED, Drawn, Result
 from healmpi_analysis.source import find_peer_logs, open_source
 from healmpi_analysis.study.settings import subject_of
@@ -135,8 +137,7 @@ class _Writer:
         self._reading = reading
         self._wanted = wanted
         recorded = [record for record in reading.records if len(record.series)]
-        valid = [record for record in recorded if record.valid]
-        usable = recorded if wanted.include_invalid or not valid else valid
+        usable = recorded if wanted.include_invalid else counted(recorded)
         self._used = chosen(usable, wanted.tasks, wanted.algorithms)
         self._groups = group_records(self._used)
         tasks = split_tasks(self._used)
@@ -158,7 +159,8 @@ class _Writer:
         tables.append(healed.table([one for result in self._results for one in result.settings]))
         if self._wanted.asks(ALL):
             tables += all_tables(self._groups, _distances(self._used))
-        tables = [table for table in tables if len(table.frame)]
+        divergence = divergence_in(self._used)
+        tables = [table.with_remark(divergence) for table in tables if len(table.frame)]
         answer = self._best or (contest_tables.summary(self._contest) if self._contest else "")
 
         with Folder(out, MANIFEST, PAGE) as folder:
@@ -191,8 +193,9 @@ class _Writer:
         for result in (result for result in self._results if result.is_scored):
             if result.cells:
                 files[f"paper/{result.place}table.tex"] = result.matrix.latex()
-            text = escaping.latex(result.paragraph)
-            files[f"paper/{result.place}method.tex"] = f"{text}\n"
+            # The names of options cannot be hyphenated, and would reach into the margin.
+            lines = r"\begin{sloppypar}", escaping.latex(result.paragraph), r"\end{sloppypar}", ""
+            files[f"paper/{result.place}method.tex"] = "\n".join(lines)
         for name, text in files.items():
             folder.save(name, text)
         return list(files)

@@ -16,13 +16,16 @@ MOST_VALUES, MOST_ROWS = 6, 40
 
 def problems(reading: Reading, used: Sequence[Record]) -> str:
     """Return a warning about invalid runs, dead or silent ranks and unreadable files, or ''."""
-    bad = {record.path for record in reading.records if not record.valid}
-    found = []
-    if bad:
-        is_used = any(record.path in bad for record in used)
-        where = "included in" if is_used else "left out of"
-        count = f"{len(bad)} of {len(reading.records)} runs"
-        found.append(f"{count} are not VALID and are {where} figures and tables")
+    used_paths = {record.path for record in used}
+    bad = [record for record in reading.records if not record.valid]
+
+    def fate(record: Record) -> str:
+        what = "have diverged" if record.has_diverged else "are not VALID"
+        where = "included in" if record.path in used_paths else "left out of"
+        return f"{what} and are {where} figures and tables"
+
+    total = len(reading.records)
+    found = [f"{len(runs)} of {total} runs {text}" for text, runs in by(bad, fate).items()]
     if hit := sum(bool(record.incidents) for record in reading.records):
         grouped = "the figures group runs only by their planned faults"
         found.append(f"in {formatting.plural(hit, 'run')} a rank died or was silent ({grouped})")

@@ -1,15 +1,19 @@
-"""The mean of several seeds with its 95 % interval, for a final value and along a curve.
+"""The mean of several seeds with its 95 % interval for a final value, and with a band for a curve.
 
 The report, `healmpi.plot` and `healmpi.intervals` all take their numbers from here.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
 from healmpi_analysis import statistics
 from healmpi_analysis.results.scores import ACCURACY, StoredScore
+
+FEWEST_FOR_INTERVAL = 6
+"""With fewer seeds, a band is their range. The 95 % interval of three seeds is almost three times as
+wide, and hides the lines; from six seeds on it is the narrower one."""
 
 
 class Curve(NamedTuple):
@@ -20,7 +24,7 @@ class Curve(NamedTuple):
 
 
 class MeanCurve(NamedTuple):
-    """The mean of curves, and the ends of its interval: float [points]; nan: there is none."""
+    """The mean of curves, and the edges of its band: float [points]; nan: there is none."""
 
     x: np.ndarray
     mean: np.ndarray
@@ -62,8 +66,21 @@ def mean_curve(curves: Sequence[Curve], score: StoredScore | None) -> MeanCurve:
     rows = []
     for values in values_by_seed.T.tolist():
         mean, bounds = mean_and_bounds(values, score)
-        rows.append((mean, bounds.low, bounds.high))
+        if len(values) < FEWEST_FOR_INTERVAL and np.isfinite(mean):
+            rows.append((mean, min(values), max(values)))
+        else:
+            rows.append((mean, bounds.low, bounds.high))
     return MeanCurve(x, *np.reshape(rows, (-1, 3)).T)
+
+
+def band_name(seeds: Collection[int]) -> str:
+    """Say what the bands of a figure are; '' if it has none. seeds: the number for each line."""
+    are_few = {count < FEWEST_FOR_INTERVAL for count in seeds if count > 1}
+    if len(are_few) > 1:
+        return f"95 % interval, or range if fewer than {FEWEST_FOR_INTERVAL} seeds"
+    if not are_few:
+        return ""
+    return "range of seeds" if are_few.pop() else "95 % interval"
 
 
 def _aligned(curves: Sequence[Curve]) -> tuple[np.ndarray, np.ndarray]:

@@ -18,7 +18,7 @@ _LARGE_LOSS = "The loss is significant and more than 1 point"
 OF_SURVIVAL = (
     (verdicts.NOT_HIT, "The fault matched no node."),
     (verdicts.ALONE, "No run without the fault has the same seed and options."),
-    (NO_VERDICT, "Without the fault, its nodes have averaged less than once each."),
+    (NO_VERDICT, "Without the fault, it has diverged, or its nodes have averaged less than once."),
     (verdicts.FEW, f"Fewer than {FEWEST_SEEDS} seeds were run both with and without the fault."),
     (verdicts.FAILS, "No node is left, or a model diverged with the fault, but not without it."),
     (
@@ -47,7 +47,8 @@ OF_RACES = (
     (
         NO_VERDICT,
         "The faults hit the algorithms at unlike seconds, or their newcomers start in unlike ways, "
-        "or the nodes of one have averaged less than once each.",
+        "or the nodes of one have averaged less than once each, or one would win or tie although it "
+        "has diverged with some seed.",
     ),
     (
         ratios.TIES,

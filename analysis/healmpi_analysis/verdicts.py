@@ -233,7 +233,7 @@ def _cell(group: Group, fault_free: dict) -> Cell:
     )
     pairs = [(run, fault_free[run.path]) for run in runs if run.path in fault_free]
     if group.scenario == FAULT_FREE:
-        return dataclasses.replace(cell, withheld=hardly_averaged(group.side()))
+        return dataclasses.replace(cell, withheld=_why_no_reference(group.variant, runs))
     if not pairs:
         return cell
     scale = score.scale(metrics.mean_final_score([other for _, other in pairs])[0])
@@ -263,11 +263,23 @@ def _cell(group: Group, fault_free: dict) -> Cell:
         watched=len(known),
         hubs_died=all(all_hubs_died(run) for run, _ in pairs),
         scale=scale,
-        diverged=_losses(pairs).count(np.inf),
+        diverged=sum(_diverges_by_fault(*pair) for pair in pairs),
         died_out=sum(run.has_died_out for run, _ in pairs),
         frozen=all(_is_frozen(*pair, start) for pair, start in zip(pairs, starts, strict=True)),
-        withheld=hardly_averaged(Side(group.variant, [other.conditions for _, other in pairs])),
+        withheld=_why_no_reference(group.variant, [other for _, other in pairs]),
     )
+
+
+def _diverges_by_fault(run: Record, fault_free: Record) -> bool:
+    has_infinite_loss = _losses([(run, fault_free)]) == [np.inf]
+    return has_infinite_loss or (run.has_diverged and not fault_free.has_diverged)
+
+
+def _why_no_reference(name: str, fault_free: Sequence[Record]) -> str:
+    """Say why faults cannot be judged against these runs; '' if they can."""
+    if any(run.has_diverged for run in fault_free):
+        return f"There is no verdict on {name}, since it has diverged without any fault."
+    return hardly_averaged(Side(name, [run.conditions for run in fault_free]))
 
 
 def _is_frozen(run: Record, fault_free: Record, start: float) -> bool:

@@ -63,10 +63,10 @@ class Comparison:
         self._score = leading_name(first.score.name, *curves) if is_scored else ""
 
     def _valid_settings(self) -> list[Setting]:
-        """The settings without invalid runs, unless a group has no others."""
+        """The settings without the runs that do not count, unless a group has no others."""
 
         def valid(group: groups.Group) -> groups.Group:
-            runs = tuple(run for run in group.runs if run.valid)
+            runs = tuple(run for run in group.runs if run.counts)
             variant = group.variant if runs else f"{group.variant} (INVALID)"
             return replace(group, runs=runs or group.runs, variant=variant)
 
@@ -151,7 +151,7 @@ class Comparison:
             def of_run(run: Record) -> float:
                 overview = self._overviews[run.path]
                 value = overview.final(name) if name == self._score else overview.figures.get(name)
-                return value if run.valid and value is not None else math.nan
+                return value if run.counts and value is not None else math.nan
 
             return of_run
 
@@ -171,7 +171,7 @@ class Comparison:
         return frame.set_index("name")
 
     def _with_counts(self, frame: pandas.DataFrame) -> pandas.DataFrame:
-        """The rows in the order of the runs, with labels and numbers of valid and invalid runs."""
+        """The rows in the order of the runs, with labels and numbers of counted and invalid runs."""
         places = {path: place for place, path in enumerate(self._overviews)}
         rows = []
         unranked = [
@@ -183,7 +183,7 @@ class Comparison:
             rows.append(
                 {
                     "name": f"{variant}, {title}" if len(self._settings) > 1 else variant,
-                    "seeds": len({run.seed for run in runs if run.valid}),
+                    "seeds": len({run.seed for run in runs if run.counts}),
                     "invalid": sum(not run.valid for run in runs),
                     "in_suite": self._names.get(runs[0].path, ""),
                     "place": min(places[run.path] for run in runs),
@@ -195,7 +195,9 @@ class Comparison:
             counts["name"] = in_suite
         texts = ["algorithm", "setting", "standing", "no_verdict"]
         shown = texts if (frame["no_verdict"] != "").any() else texts[:-1]
-        parts = [counts, frame.drop(columns=["seeds", *texts]), frame[shown]]
+        if frame["diverged"].any():
+            counts["diverged"] = frame["diverged"]
+        parts = [counts, frame.drop(columns=["seeds", "diverged", *texts]), frame[shown]]
         return pandas.concat(parts, axis=1).sort_values("place").drop(columns="place")
 
     def _check_figures(self, figures: Sequence[str]) -> None:

@@ -235,9 +235,9 @@ def plot(
 ) -> Figure:
     """Draw the main figure of a report: learning curves, with a panel for each fault.
 
-    Runs that differ only in their seed make one line: their mean, with its 95 % interval as a band.
-    Runs that are not valid are left out of it, unless there are no others. If no line has several
-    seeds, a band reaches from the worst node to the best.
+    Runs that differ only in their seed make one line: their mean. Its band is their range or, from six
+    seeds on, its 95 % interval. Runs that are not valid are left out, unless they have diverged or
+    there are no others. If no line has several seeds, a band reaches from the worst node to the best.
 
     A notebook shows the figure. In a script, call its `savefig`, or `plt.show()`.
 
@@ -270,19 +270,20 @@ def intervals(
             marked. A ".csv" gets the rows.
 
     Returns:
-        A row for each line, indexed by its label. `seeds` counts its valid runs, and `invalid` the
-        others, which are left out. The score and each figure have three columns, such as
+        A row for each line, indexed by its label. `seeds` counts the runs in the mean, and `invalid`
+        those that are not valid. These are left out, unless they have diverged; the column
+        `diverged` then counts them. The score and each figure have three columns, such as
         `averaged_accuracy_mean`, `averaged_accuracy_mean_low` and `averaged_accuracy_mean_high`.
         The interval is Student's t, and NaN for one seed. `algorithm` and `setting` are its place
-        in the matrix. Its `standing` there is "best", "not clearly behind", "behind" or "no
-        verdict"; the column `no_verdict` then says why.
+        in the matrix. Its `standing` there is "best", "not clearly behind", "behind", "diverged" or
+        "no verdict"; the column `no_verdict` then says why.
     """
     return _compared(results, "intervals").intervals(figures, call.path_or_none("out", out))
 
 
 def _compared(results: Runs | Mapping[Any, Runs], what: str) -> Comparison:
     """Raises UsageError."""
-    for package in ("pandas", "scipy"):
+    for package in ("pandas", "scipy", "pylatexenc"):
         require(package, what)
     from healmpi.api.comparison import Comparison
 

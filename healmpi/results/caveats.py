@@ -32,10 +32,13 @@ _FAULT = re.compile(
 _DURATION = re.compile(r"\S+ (?:s|cycles?)\b")
 
 
-def as_it_ran(scenario: str, provenance: Mapping[str, Any]) -> str:
-    """A scenario names the plan, but a run with fixed members cannot have new ids."""
-    has_reused = provenance.get(NEWCOMER_IDS) == "reused"
-    return scenario.replace("(new ids", "(reused ids") if has_reused else scenario
+def as_it_ran(scenario: str, *provenances: Mapping[str, Any]) -> str:
+    """Word a scenario so that it is true of these runs.
+
+    A scenario names the plan, but a run with fixed members cannot have new ids.
+    """
+    ids = {provenance[NEWCOMER_IDS] for provenance in provenances if NEWCOMER_IDS in provenance}
+    return scenario.replace("(new ids", f"({' or '.join(sorted(ids)) or 'new'} ids")
 
 
 def handicaps_in(provenance: Mapping[str, Any]) -> list[str]:

@@ -109,22 +109,51 @@ def test_latex_gets_commands_for_its_special_characters():
     ]
 
 
-@pytest.mark.skipif(
+def test_latex_gets_commands_for_signs_and_greek_letters():
+    expected = r"\ensuremath{\beta} \ensuremath{\geq} 1 \textrightarrow{} caf{\'e}"
+    assert escaping.latex("β ≥ 1 → cafe\N{COMBINING ACUTE ACCENT}") == expected
+
+
+needs_latex = pytest.mark.skipif(
     not (shutil.which("pdflatex") and shutil.which("pdftotext")),
     reason="pdflatex or pdftotext is not installed",
 )
+
+
+def printed_by_pdflatex(folder, body: str, packages: str = "booktabs") -> str:
+    head = rf"\documentclass{{article}}\usepackage{{{packages}}}\begin{{document}}"
+    (folder / "a.tex").write_text(head + body + r"\end{document}", encoding="utf-8")
+    for command in (["pdflatex", "-halt-on-error", "a.tex"], ["pdftotext", "-raw", "a.pdf"]):
+        subprocess.run(command, cwd=folder, stdin=subprocess.DEVNULL, check=True, timeout=280)
+    return (folder / "a.txt").read_text(encoding="utf-8")
+
+
+@needs_latex
+def test_pdflatex_prints_signs_and_else_their_code_points(tmp_path):
+    table = table_of(["β≥1", "≤ λ ∈ ∇", "中", "≲"], "a → ℝ").latex()
+    printed = "".join(printed_by_pdflatex(tmp_path, table).split())
+    assert "β≥1-0.5≤λ∈∇-0.5[U+4E2D]-0.5[U+2272]-0.5" in printed
+    with_package = printed_by_pdflatex(tmp_path, table, "booktabs,amssymb")
+    assert "U+2272" not in with_package and "U+211D" not in with_package
+
+
+@needs_latex
+def test_every_character_compiles_without_a_package(tmp_path):
+    codes = [*range(1, 0x3100), *range(0xFB00, 0xFB10), *range(0x1D400, 0x1D800), 0x1F600]
+    lines = [escaping.latex(f"a{chr(code)}b") for code in codes]
+    printed_by_pdflatex(tmp_path, "\n\n".join(rf"\sbox0{{{line}}}" for line in lines) + "end")
+
+
+@needs_latex
 def test_pdflatex_prints_the_names(tmp_path):
     names = FORMULAS + MARKUP
-    head = r"\documentclass{article}\usepackage{booktabs}\begin{document}"
-    (tmp_path / "a.tex").write_text(head + table_of(names, "a%b #{").latex() + r"\end{document}")
-    for command in (["pdflatex", "-halt-on-error", "a.tex"], ["pdftotext", "-raw", "a.pdf"]):
-        subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, check=True, timeout=280)
+    text = printed_by_pdflatex(tmp_path, table_of(names, "a%b #{").latex())
 
     def comparable(text: str) -> str:
         """The default fonts draw an underscore as a rule, and have ^, ~ and ` only as accents."""
         return re.sub(r"[\s_^~`ˆ˜]", "", text)
 
-    printed = comparable((tmp_path / "a.txt").read_text(encoding="utf-8"))
+    printed = comparable(text)
     assert [name for name in names if comparable(f"{name}-0.5") not in printed] == []
 
 
@@ -198,7 +227,7 @@ def test_a_legend_shows_a_name_that_means_something_to_matplotlib(name, tmp_path
     picture = next(notebook.pictures([tmp_path], "survive"))
     picture.figure.savefig(io.BytesIO())
     (legend,) = picture.figure.legends
-    assert [text.get_text() for text in legend.get_texts()] == [name, "fault"]
+    assert [text.get_text() for text in legend.get_texts()] == [name, "range of seeds", "fault"]
 
 
 def test_the_numbers_of_a_figure_name_only_the_series_that_have_a_name():

@@ -1,4 +1,4 @@
-"""Figures show the mean of seeds with its interval, and say if they show held models."""
+"""Figures show the mean of seeds with a band, and say if they show held models."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from healmpi_analysis.groups import group_records
 from healmpi_analysis.metrics import final_score
 from healmpi_analysis.records import read_record
 from healmpi_analysis.results.scores import ACCURACY
-from healmpi_analysis.seeds import Curve, mean_curve
+from healmpi_analysis.seeds import Curve, band_name, mean_curve
 from matplotlib.text import Text
 from support.analysis.studies import main_figure
 from support.runs.simulate import execute
@@ -52,18 +52,32 @@ def test_curves_with_other_places_are_interpolated_where_all_have_values():
     flat = Curve(np.array([-2.0, 2.0, 4.0, 8.0]), np.full(4, 0.4))
     curve = mean_curve([steep, flat], ACCURACY)
     assert curve.x.tolist() == [2, 4, 8] and curve.mean == pytest.approx([0.3, 0.4, 0.6])
-    # For two values the interval reaches 12.7 standard errors, here beyond any accuracy.
-    assert curve.low == pytest.approx([0, 0.4, 0]) and curve.high == pytest.approx([1, 0.4, 1])
+    assert curve.low == pytest.approx([0.2, 0.4, 0.4])
+    assert curve.high == pytest.approx([0.4, 0.4, 0.8])
 
 
-def test_seeds_that_are_evaluated_in_other_cycles_end_in_their_mean_and_its_interval(runs):
+def test_a_band_is_the_range_of_five_seeds_and_the_interval_of_six():
+    finals = [0.5, 0.62, 0.7, 0.55, 0.8, 0.66]
+    curves = [Curve(np.array([1.0]), np.array([final])) for final in finals]
+    five, six = mean_curve(curves[:5], ACCURACY), mean_curve(curves, ACCURACY)
+    assert (*five.low, *five.high) == (0.5, 0.8)
+    interval = scipy.stats.ttest_1samp(finals, 0).confidence_interval(0.95)
+    assert (*six.low, *six.high) == pytest.approx(interval)
+    assert [band_name(seeds) for seeds in ([1], [1, 5], [6], [5, 6])] == [
+        "",
+        "range of seeds",
+        "95 % interval",
+        "95 % interval, or range if fewer than 6 seeds",
+    ]
+
+
+def test_seeds_that_are_evaluated_in_other_cycles_end_in_their_mean_and_their_range(runs):
     assert len({run.main.index[-1] for run in runs}) > 2
     finals = [final_score(run) for run in runs]
-    interval = np.clip(scipy.stats.ttest_1samp(finals, 0).confidence_interval(0.95), 0, 1)
     (picture,) = pictures(runs, "survive")
     end = numbers_of(picture.figure).query("series == 'federated'").iloc[-1]
     assert end[["x", "y", "low", "high"]].tolist() == pytest.approx(
-        [30, np.mean(finals), *interval]
+        [30, np.mean(finals), min(finals), max(finals)]
     )
 
 

@@ -220,7 +220,7 @@ def test_seeds_on_different_numbers_of_ranks_are_one_curve_over_simulated_time(t
     )
     second = replace(second, facts=replace(second.facts, ranks=2))
     (legend,) = main_figure([first, second]).figure.legends
-    assert [text.get_text() for text in legend.get_texts()] == ["heal"]
+    assert [text.get_text() for text in legend.get_texts()] == ["heal", "range of seeds"]
 
 
 GOAL = 0.7

@@ -107,6 +107,15 @@ def test_the_table_shows_bounds_and_why_a_race_is_undecided(runs, heal, other, u
     assert (row.get("unclear"), row["HEAL"]) == (unclear, standing)
 
 
+def test_an_algorithm_with_a_diverged_seed_can_only_lose_a_race(runs):
+    first, *others = runs("heal", 4, (4, 4, 4))
+    reasons = ("3 loss values of live nodes are not finite",)
+    heal = [replace(first, facts=replace(first.facts, reasons=reasons)), *others]
+    ahead = row_of(heal, runs("gossip", 10, (5, 5, 5)))
+    assert (ahead["HEAL"], ahead["seconds (range)"]) == ("no verdict", "16, 1 of 3 diverged")
+    assert row_of(heal, runs("gossip", 1, (3, 3, 3)))["HEAL"].startswith("loses")
+
+
 def test_a_win_needs_a_win_against_each_opponent(runs):
     races = contest(
         runs("heal", 1, (2, 2, 2)), runs("gossip", 1, (4, 4, 4)), runs("ring", 1, (2, 6, 6))

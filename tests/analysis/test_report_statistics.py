@@ -159,8 +159,8 @@ def curve(x, y):
 def test_curves_of_equal_length_are_averaged_point_by_point():
     curves = [curve([1, 2], [0.25, 0.5]), curve([], []), curve([2, 6], [0.75, 1])]
     mean = seeds.mean_curve(curves, ACCURACY)
-    assert np.array(mean).tolist() == [[1.5, 4], [0.5, 0.75], [0, 0], [1, 1]]
-    assert np.array(mean.where(mean.x > 2)).tolist() == [[4], [0.75], [0], [1]]
+    assert np.array(mean).tolist() == [[1.5, 4], [0.5, 0.75], [0.25, 0.5], [0.75, 1]]
+    assert np.array(mean.where(mean.x > 2)).tolist() == [[4], [0.75], [0.5], [1]]
     assert np.shape(seeds.mean_curve([], None)) == (4, 0)
 
 

@@ -165,13 +165,15 @@ def test_pdflatex_compiles_a_paper_of_two_columns(report, tmp_path):
         r"""\documentclass[twocolumn]{article}\usepackage{booktabs,graphicx}
         \setlength{\textwidth}{6.8in}\setlength{\columnsep}{0.25in}\sloppy
         \begin{document}\input{method}\input{table}
-        \begin{figure}\includegraphics{figure-one-column}\end{figure}
+        \begin{figure}\includegraphics{figure-one-column}\input{figure-caption}\end{figure}
+        \begin{figure}\includegraphics{bytes-one-column}\input{bytes-caption}\end{figure}
         \begin{figure*}\includegraphics{figure-two-columns}\end{figure*}\end{document}"""
     )
     for command in ["pdflatex", "-halt-on-error", "a.tex"], ["pdftotext", "-raw", "a.pdf"]:
         subprocess.run(command, cwd=tmp_path, stdin=subprocess.DEVNULL, check=True, timeout=280)
     assert not re.search(r"Overfull \\hbox", (tmp_path / "a.log").read_text())
-    assert "0.800 ± 0.248" in (tmp_path / "a.txt").read_text()
+    printed = " ".join((tmp_path / "a.txt").read_text().split())
+    assert "0.800 ± 0.248" in printed and "Accuracy over bytes sent" in printed
 
 
 def test_only_a_verdict_stands_on_a_second_line_of_its_cell(tmp_path):

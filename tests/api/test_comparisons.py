@@ -133,10 +133,12 @@ def test_seeds_become_a_mean_with_students_interval(seeds):
     (axes,) = healmpi.plot([*seeds, other]).axes
     rate = seeds[0].options["learner.learning_rate"]
     labels = [f"federated learning_rate={rate}", "federated learning_rate=0.5"]
-    assert legend(axes) == [*labels, "fault"]
+    assert legend(axes) == [*labels, "range of seeds", "fault"]
     scores = np.array([result.curve[SCORE] for result in seeds])
     assert axes.lines[0].get_ydata() == pytest.approx(scores.mean(axis=0))
-    assert band_at_the_end(axes.collections[0]) == pytest.approx(interval(scores[:, -1]))
+    assert band_at_the_end(axes.collections[0]) == pytest.approx(
+        (scores[:, -1].min(), scores[:, -1].max())
+    )
 
     table = healmpi.intervals([*seeds, other], "loss_mean")
     assert table["seeds"].to_dict() == {labels[0]: 5, labels[1]: 1}
@@ -164,11 +166,25 @@ def test_a_goal_that_a_seed_misses_has_no_mean(seeds):
     assert healmpi.intervals(results, name)[name].isna().all()
 
 
-def test_invalid_runs_are_left_out_and_counted(seeds):
+def test_diverged_runs_count_in_the_mean_and_are_named(seeds):
     diverging = {"learner.learning_rate": 1000.0, "learner.optimizer": "sgd"}
     diverging |= {"learner.weight_decay": 1.0, "learner.local_steps": 20, "run.seed": 9}
     invalid = run(SERVER_DIES, diverging)
     assert not invalid.valid
+    results = {"some": [*seeds, invalid], "all": invalid}
+    (axes,) = healmpi.plot(results).axes
+    assert legend(axes)[:2] == ["all (1 of 1 runs diverged)", "some (1 of 6 runs diverged)"]
+    mean = np.mean([result.figures[SCORE] for result in results["some"]])
+    assert axes.lines[1].get_ydata()[-1] == pytest.approx(mean)
+    table = healmpi.intervals(results)
+    assert table[["seeds", "invalid", "diverged"]].to_numpy().tolist() == [[6, 1, 1], [1, 1, 1]]
+    assert table[SCORE].tolist() == pytest.approx([mean, invalid.figures[SCORE]])
+    assert set(table["standing"]) == {"diverged"}
+
+
+def test_runs_that_are_invalid_for_another_reason_are_left_out_and_counted(seeds, monkeypatch):
+    monkeypatch.setattr("healmpi.results.verdict._contradictions", lambda file: ["lists differ"])
+    invalid = run(SERVER_DIES, {"run.seed": 10})
     results = {"some": [*seeds, invalid], "all": invalid}
     (axes,) = healmpi.plot(results).axes
     assert legend(axes)[:2] == ["all (INVALID)", "some"]

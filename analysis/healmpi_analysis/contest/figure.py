@@ -15,6 +15,7 @@ import pandas as pd
 from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
+from healmpi_analysis.caveats import divergence_in
 from healmpi_analysis.contest import tables
 from healmpi_analysis.contest.grid import Cell, Grid, Network, grid_of
 from healmpi_analysis.contest.results import FEW, SHORT, Contest, Entry, Result, duel_of
@@ -55,6 +56,8 @@ def map_picture(contest: Contest, algorithms: Collection[str] = ()) -> Picture:
     survivals = holm([result.lead.ratio for result in finished if result.lead])
     confirmed = list(itertools.compress(finished, survivals))
     notes = _notes(confirmed, grid) + contest.withheld[: tables.MOST_NAMED]
+    if divergence := divergence_in([run for result in grid.results for run in result.race.runs]):
+        notes.append(divergence)
     foot = "\n".join(wrapped(note, 130) for note in notes)
     height_in = 1.4 + ROW_IN * len(grid.networks) + 0.15 * foot.count("\n")
     figure = new_figure(height_in, width_in=NAMES_IN + COLUMN_IN * max(4, len(grid.columns)))

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from healmpi_analysis.groups import Group, Task, differences, group_records, is_central
 from healmpi_analysis.records import CHURN, Record, by, options_of
 from healmpi_analysis.recovery import HIT_NOBODY, RESTART
+from healmpi_analysis.results.caveats import as_it_ran
 from healmpi_analysis.scenario import FAULT_FREE, scenario_labels
 
 UNREACHABLE = "network.unreachable"
@@ -92,7 +93,11 @@ def races_of(task: Task) -> list[Race]:
     fields = list(by(groups, _key).values())
     firsts = [field[0].runs[0] for field in fields]
     words = scenario_labels([(run.scenario, run.facts.config.get("faults", {})) for run in firsts])
-    plans = [_with_loss(text, run.config) for text, run in zip(words, firsts, strict=True)]
+    provenances = [group.runs[0].facts.provenance for group in groups]
+    plans = [
+        _with_loss(as_it_ran(text, *provenances), run.config)
+        for text, run in zip(words, firsts, strict=True)
+    ]
     alike = by(set(plans), _in_short)
     faults = [_in_short(one) if len(alike[_in_short(one)]) == 1 else one for one in plans]
     networks = _networks([run.config for run in firsts], faults)

@@ -91,8 +91,15 @@ def duel_of(entry: Entry, opponents: Sequence[Entry]) -> Duel:
     for theirs in (opponent.group.side() for opponent in opponents):
         reasons.append(caveats.unlike_faults(ours, theirs, caveats.SECONDS))
         reasons.append(caveats.unlike_newcomers(ours, theirs))
-    ratio = ratios.against_best(against_each).without_verdict(next(filter(None, reasons), ""))
-    return Duel(entry, best, ratio)
+    ratio = ratios.against_best(against_each)
+    # An algorithm that has diverged can only lose.
+    unbeaten = {ratios.WINS: [entry], ratios.TIES: [entry, best], ratios.LOSES: [best]}
+    reasons += [
+        f"There is no verdict on {side.name}, since it has diverged with some seed."
+        for side in unbeaten.get(ratio.verdict, ())
+        if side.group.diverged
+    ]
+    return Duel(entry, best, ratio.without_verdict(next(filter(None, reasons), "")))
 
 
 @dataclass(frozen=True, slots=True, eq=False)

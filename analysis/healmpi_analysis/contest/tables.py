@@ -9,6 +9,7 @@ from collections.abc import Iterable, Sequence
 import pandas as pd
 
 from healmpi_analysis import formatting, metrics, ratios
+from healmpi_analysis.caveats import divergence_in
 from healmpi_analysis.contest.races import is_surrounding, short_name
 from healmpi_analysis.contest.results import Contest, Duel, Entry, Result, duel_of
 from healmpi_analysis.files import stored_options
@@ -126,6 +127,11 @@ def _with_interval(ratio: Ratio) -> str:
 
 
 def _time(entry: Entry) -> str:
+    """Format the seconds, and how many seeds have diverged."""
+    return ", ".join(filter(None, (_seconds(entry), entry.group.divergence)))
+
+
+def _seconds(entry: Entry) -> str:
     """Format the geometric mean and the range over the seeds."""
     mean = short(entry.mean_s, 2)
     low = min(entry.times)
@@ -268,7 +274,7 @@ def _best_final(result: Result) -> Entry | None:
     if result.lead or any(math.isnan(entry.final) for entry in result.entries):
         return None
     first, *others = result.entries
-    return None if duel_of(first, others).ratio.withheld else first
+    return None if first.group.diverged or duel_of(first, others).ratio.withheld else first
 
 
 def _next(result: Result) -> str:
@@ -321,6 +327,8 @@ def _note(contest: Contest) -> str:
         note += f" Models count with their simulated size{older}."
     note += f" {metrics.scored_models(runs)}"
     races = [result.race for result in contest.results]
+    if divergence := divergence_in([run for race in races for run in race.runs]):
+        note += f" {divergence}"
     for faults, alike in by(races, lambda race: race.faults).items():
         groups = [group for race in alike for group in race.groups]
         if spared := sorted({group.variant for group in groups if all(map(is_spared, group.runs))}):

@@ -18,6 +18,7 @@ from healmpi_analysis.figures.learning import (
     label_score,
     line,
     main_score,
+    on_seeds,
     over_seeds,
 )
 from healmpi_analysis.figures.picture import Picture, pictures
@@ -49,7 +50,8 @@ def _one_panel_per_fault(
     """Draw figures over a cost, with a limited number of panels and lines.
 
     - labels: labels of the x and y axes; {} is replaced by the name of the score
-    - caption: {seeds} is replaced by the number of seeds, {notes} by the results of `draw`
+    - caption: {seeds} is replaced by the number of seeds, {lines} by what lines and bands are, and
+      {notes} by the results of `draw`
     """
 
     def drawn(piece: tuple[list[str], list[Group]]) -> Picture:
@@ -68,7 +70,9 @@ def _one_panel_per_fault(
                 axes.set_ylabel("")
         style.legend_below(figure, panels, columns=0)
         seeds = extent([len(group.one_of_each_seed) for group in mine])
-        text = caption.format(seeds=f"n={seeds}", notes="".join(sorted(notes)))
+        text = caption.format(
+            seeds=f"n={seeds}", lines=on_seeds(mine), notes="".join(sorted(notes))
+        )
         return Picture(figure, text)
 
     return pictures(name, heading(title, score_of(groups)), _pieces(evaluated(groups)), drawn)
@@ -176,7 +180,7 @@ def _over(
         groups,
         draw,
         (f"{unit}, logarithmic", "{}"),
-        "Mean over seeds ({seeds}) with its 95 % interval; one point per evaluated cycle; "
+        "{lines} One point per evaluated cycle; "
         f"logarithmic horizontal axis.{{notes}} Better is {better} and to the left.",
     )
 
@@ -255,13 +259,8 @@ def around_the_fault(groups: Sequence[Group], looks: style.Palette) -> Iterator[
         bottom.set_xlabel("cycles since the last cycle before the fault")
         figure.align_ylabels(panels[:, 0])
         style.legend_below(figure, [top], columns=style.columns_of(group.variant for group in mine))
-        seeds = [len(group.one_of_each_seed) for group in mine]
         hubs = "Hubs: live nodes that consider themselves hubs, and servers." if with_hubs else ""
-        return Picture(
-            figure,
-            f"{scenario}. Means over seeds (n={extent(seeds)}), bands: 95 % intervals. Red "
-            f"line: the fault. {hubs}",
-        )
+        return Picture(figure, f"{scenario}. {on_seeds(mine)} Red line: the fault. {hubs}")
 
     pieces = [(name, piece) for name, mine in hit.items() for piece in style.chunks(mine)]
     return pictures("heal", "Around the fault", pieces, drawn)

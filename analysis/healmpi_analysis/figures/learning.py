@@ -1,6 +1,6 @@
 """Lines of the main score, and its figures on each node's own data and by class.
 
-A line is the mean over seeds, and its band the 95 % interval of that mean (seeds.py).
+A line is the mean over seeds, and its band their range or the interval of that mean (seeds.py).
 The central baseline with the same data, model and seeds is a dashed line.
 """
 
@@ -15,12 +15,12 @@ from matplotlib.lines import Line2D
 from healmpi_analysis import metrics
 from healmpi_analysis.figures import style
 from healmpi_analysis.figures.picture import BAND, Picture, by_scenario, one_panel_each
-from healmpi_analysis.formatting import file_name, heading, with_unit
+from healmpi_analysis.formatting import extent, file_name, heading, with_unit
 from healmpi_analysis.groups import Group, baselines_of, is_central, score_of
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import episodes
 from healmpi_analysis.results.scores import StoredScore
-from healmpi_analysis.seeds import Curve, MeanCurve, mean_curve
+from healmpi_analysis.seeds import Curve, MeanCurve, band_name, mean_curve
 
 _THIN: dict[str, Any] = {"linewidth": 1.0, "linestyle": (0, (1, 1.2))}
 _BASELINE_DASHES = ((0, (6, 3)), (0, (2, 2)), (0, (6, 2, 1, 2)))
@@ -65,7 +65,7 @@ def main_score(
 def line(
     axes: Axes, curve: MeanCurve, label: str, look: style.Look, *, band: float = 0.15
 ) -> Line2D:
-    """Draw a mean and its interval. band: opacity of the interval."""
+    """Draw a mean and its band. band: its opacity."""
     few: dict[str, Any] = {"marker": look.marker, "markersize": 3.5} if len(curve.x) <= 15 else {}
     (drawn,) = axes.plot(curve.x, curve.mean, label=label, **look.line, **few)
     if band and not np.isnan(curve.low).all():
@@ -73,6 +73,19 @@ def line(
         fill: dict[str, Any] = {"color": look.colour, "alpha": band, "linewidth": edge}
         axes.fill_between(curve.x, curve.low, curve.high, label=f"{BAND}{label}", **fill)
     return drawn
+
+
+def band_of(groups: Sequence[Group]) -> str:
+    """Say what the bands of these groups are; '' if they have none."""
+    return band_name([len(group.one_of_each_seed) for group in groups])
+
+
+def on_seeds(groups: Sequence[Group]) -> str:
+    """Return the sentences of a caption on the seeds and bands of these groups."""
+    seeds = extent([len(group.one_of_each_seed) for group in groups])
+    if seeds == "1":
+        return "Means over live nodes, with one seed."
+    return f"Means over live nodes and {seeds} seeds. Bands: {band_of(groups)}."
 
 
 def seeds_of(name: str, group: Group) -> str:
@@ -164,8 +177,8 @@ def on_own_data(groups: Sequence[Group], looks: style.Palette) -> Iterator[Pictu
         style.label_cycles(axes)
         label_score([axes], mine, f"{{}} on own {what}", held=True)
         return (
-            f"{how}; mean over evaluated live nodes, then over seeds. A model that knows only its own "
-            f"{what} is good here and bad on all {what}."
+            f"{how}. {on_seeds(mine)} A model that knows only its own {what} is good here and bad "
+            f"on all {what}."
         )
 
     known = [group for group in evaluated(groups) if any(len(run.own) for run in group.runs)]

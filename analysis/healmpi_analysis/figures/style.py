@@ -172,8 +172,7 @@ def palette_of(
 def _of_algorithms(algorithms: Set[str]) -> dict[str, Look]:
     """Return the looks of the algorithms of a report. Those without a fixed one get free colours."""
     looks = {name: look_of(name) for name in known_algorithms() if name in algorithms}
-    # The title of a user's own algorithm names its class after a colon.
-    others = sorted(algorithms - looks.keys(), key=lambda name: (":" not in name, name))
+    others = sorted(algorithms - looks.keys(), key=_custom_first)
     if others:
         looks[others.pop(0)] = _OWN
     free = _distinct_looks(len(others), [FAULT, *(look.colour for look in looks.values())])
@@ -181,6 +180,12 @@ def _of_algorithms(algorithms: Set[str]) -> dict[str, Look]:
         # These dashes do not occur in algorithms.toml.
         looks[name] = look._replace(dash=(0, (3 + place % 5, 1.2, 1, 1.2, 1, 1.2, 1, 1.2)))
     return looks
+
+
+def _custom_first(title: str) -> tuple[bool, bool, str]:
+    """Sort custom rules first, then custom topologies. title: 'TOPOLOGY+RULE', or 'ring+a.py:A'."""
+    rule = title.rpartition("+")[2]
+    return ":" not in rule, ":" not in title, title
 
 
 _OWN = Look("#000000", "-", "*")

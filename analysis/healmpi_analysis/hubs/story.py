@@ -15,6 +15,7 @@ from healmpi_analysis.formatting import capitalized, listed, plural, score_numbe
 from healmpi_analysis.hubs.timeline import Timeline, has_hubs, hubs_at, timeline_of
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import episodes
+from healmpi_analysis.results.caveats import as_it_ran
 from healmpi_analysis.scenario import summary
 
 MOST_NAMED = 6
@@ -70,7 +71,8 @@ def story_of(run: Record) -> Story:
     if last != successors and run.series["hubs"].iloc[row:].any():
         details.append(_at_the_end(run, last))
     if {episode.kind for episode in episodes(run)} - {"crash"}:
-        details.append(f"The faults were: {summary(run.scenario)}.")
+        scenario = as_it_ran(run.scenario, run.facts.provenance)
+        details.append(f"The faults were: {summary(scenario)}.")
     if has_healed := healed.sentence(run):
         details.append(has_healed)
     if len(run.main):

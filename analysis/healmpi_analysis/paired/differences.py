@@ -38,9 +38,10 @@ class Comparison:
 
     - setting: the faults, and what else tells the setting from others of its task
     - scale: see StoredScore.scale
-    - mean, low, high: the mean over `seeds` pairs and its 95 % interval; nan if a model diverged
+    - mean, low, high: the mean over `seeds` pairs and its 95 % interval; nan if a score is infinite
     - caveat: what was unlike for the two, see caveats.py
     - withheld: why there is no verdict, in a sentence; '' if there is one
+    - have_diverged: whether the algorithm, and whether the opponent has diverged with some seed
     """
 
     task: str
@@ -55,6 +56,7 @@ class Comparison:
     high: float
     caveat: str = ""
     withheld: str = ""
+    have_diverged: tuple[bool, bool] = (False, False)
 
     @property
     def is_shown(self) -> bool:
@@ -72,6 +74,15 @@ class Comparison:
             return NO_VERDICT
         if np.isnan(self.mean) and self.seeds:
             return DIVERGED
+        # An algorithm that has diverged can only lose.
+        verdict = self._by_interval
+        ours, theirs = self.have_diverged
+        if (ours and verdict != WORSE) or (theirs and verdict != BETTER):
+            return DIVERGED
+        return verdict
+
+    @property
+    def _by_interval(self) -> str:
         if self.seeds < statistics.FEWEST_SEEDS:
             return UNDECIDED
         if max(-self.low, self.high) <= POINT * self.scale:
@@ -125,8 +136,9 @@ def compared(setting: Setting, ours: Group, theirs: Group) -> Comparison:
         mean=difference.mean,
         low=difference.low,
         high=difference.high,
-        caveat=" ".join(caveats_on([ours.runs[0], theirs.runs[0]])),
+        caveat=" ".join(caveats_on([*ours.runs, *theirs.runs])),
         withheld=withheld,
+        have_diverged=(ours.diverged > 0, theirs.diverged > 0),
     )
 
 

@@ -15,8 +15,8 @@ METHOD = (
     "interval (Student's t). A point is a hundredth of the accuracy. Level: the whole interval is "
     "within a point, or 1 % of a score that has no upper limit. Otherwise better or worse: the "
     f"interval excludes 0. Undecided: any other interval, or fewer than {FEWEST_SEEDS} seeds. "
-    "Diverged: a model diverged with some seed. Each difference is tested separately, so about one "
-    "in 20 intervals misses its true value."
+    "Diverged: one of the two diverged with some seed, and is not shown to be worse. Each "
+    "difference is tested separately, so about one in 20 intervals misses its true value."
 )
 
 

@@ -15,6 +15,7 @@ from healmpi_analysis.figures.style import FAULT, house_style, label_cycles, loo
 from healmpi_analysis.formatting import extent
 from healmpi_analysis.published.runs import Library, Run, longest
 from healmpi_analysis.results.scores import ACCURACY
+from healmpi_analysis.seeds import band_name
 
 WIDTH_IN, HEIGHT_IN, DPI = 7.2, 3.3, 115
 LETTERS = 10.5
@@ -48,7 +49,7 @@ def glance(library: Library) -> Picture | None:
         _mark_death(axes, data["death"])
         axes.set_title(data["title"], fontsize=LETTERS + 1, fontweight="bold")
     seeds = [len(runs) for runs in found]
-    many = f" and {extent(seeds)} seeds; bands: 95 % intervals over seeds."
+    many = f" and {extent(seeds)} seeds; bands: {band_name(seeds)}."
     caption = f"{data['caption']} Mean over live nodes{many if max(seeds) > 1 else ', one seed.'}"
     return Picture(figure, caption, "glance", data["title"], dpi=DPI)
 

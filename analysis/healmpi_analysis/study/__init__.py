@@ -4,6 +4,7 @@ settings.py    the conditions in which algorithms meet, and the subject of a rep
 standings.py   who ends best in each setting, and the sentence that says so
 matrices.py    tables with a row for each algorithm and a column for each setting
 method.py      the paragraph of method
+options.py     the options that this paragraph lists
 
 The figure is figures/curves.py. The report, `healmpi.plot` and `healmpi.intervals` all use these.
 """

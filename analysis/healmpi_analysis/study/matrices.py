@@ -22,6 +22,7 @@ from healmpi_analysis.formatting import (
     with_unit,
 )
 from healmpi_analysis.groups import Group
+from healmpi_analysis.paired.differences import DIVERGED
 from healmpi_analysis.records import Record
 from healmpi_analysis.recovery import NEVER
 from healmpi_analysis.results.caveats import NO_VERDICT
@@ -37,6 +38,7 @@ _MARKS = {
     BEST: "Bold: the best mean.",
     CLOSE: "Underlined: not clearly behind it in a paired comparison.",
 }
+_ON_DIVERGENCE = "Seeds that diverged count in the mean, and their algorithm cannot be the best."
 
 
 def entries_of(every: Sequence[Standings]) -> list[tuple[str, Entry]]:
@@ -67,6 +69,7 @@ def finals(every: Sequence[Standings], measures: Mapping[str, Measure], name: st
         seeds = entry.group.one_of_each_seed
         row: dict[str, Any] = {"algorithm": entry.group.variant, "setting": title}
         row["seeds"] = len(seeds)
+        row["diverged"] = entry.group.diverged
         for place, (column, measure) in enumerate(measures.items()):
             is_score = is_scored and place == 0
             values = [measure(run) for run in seeds]
@@ -78,7 +81,9 @@ def finals(every: Sequence[Standings], measures: Mapping[str, Measure], name: st
                 cells[entry.group.variant, title] = _marked(text, entry)
             else:
                 text = _with_reach(mean, reach, decimals(abs(mean), 2))
-                cells[entry.group.variant, f"{column}, {title}"] = text
+                cells[entry.group.variant, f"{column}, {title}"] = _with_divergence(
+                    text, entry.group
+                )
         rows.append(row | {"standing": entry.standing, "no_verdict": entry.withheld})
 
     frame = pd.DataFrame(rows)
@@ -86,6 +91,8 @@ def finals(every: Sequence[Standings], measures: Mapping[str, Measure], name: st
     if frame["seeds"].max() == 1:
         note = ["One seed, so there are no intervals."]
     note += [text for standing, text in _MARKS.items() if standing in set(frame["standing"])]
+    if frame["diverged"].any():
+        note.append(_ON_DIVERGENCE)
     note += [f"† {reason}" for reason in dict.fromkeys(frame["no_verdict"]) if reason]
     title = f"Final {with_unit(score)}{metrics.of_held_models(runs)}" if is_scored else "Figures"
     return pivoted(name, title, " ".join(note), cells, frame)
@@ -93,14 +100,23 @@ def finals(every: Sequence[Standings], measures: Mapping[str, Measure], name: st
 
 def _with_reach(mean: float, reach: float, digits: int) -> str:
     if np.isinf(mean):
-        return "diverged"
+        return DIVERGED
     return number(mean, digits) + (f" ± {number(reach, digits)}" if np.isfinite(reach) else "")
 
 
 def _marked(text: str, entry: Entry) -> str:
     if entry.standing == NO_VERDICT and entry.withheld:
-        return f"{text} †"
-    return _EMPHASIS.get(entry.standing, str)(text)
+        text += " †"
+    return _with_divergence(_EMPHASIS.get(entry.standing, str)(text), entry.group)
+
+
+def _with_divergence(text: str, group: Group) -> str:
+    """Add to a cell how many seeds of its group have diverged, if any have."""
+    if not group.diverged:
+        return text
+    if text.startswith(DIVERGED):
+        return text.replace(DIVERGED, group.divergence)
+    return TwoLines(text, f"({group.divergence})")
 
 
 # What faults do, and what it costs. `cells` has the verdict on each group, by its label.
@@ -112,7 +128,7 @@ def _by_fault(
     settings: Sequence[Setting], cells: Cells, text: Callable[[verdicts.Cell], str]
 ) -> dict[tuple[str, str], str]:
     return {
-        (group.variant, setting.name): text(cells[group.label])
+        (group.variant, setting.name): _with_divergence(text(cells[group.label]), group)
         for setting in settings
         for group in setting.groups
         if group.label in cells and group.scenario != FAULT_FREE
@@ -165,6 +181,6 @@ def costs(settings: Sequence[Setting], cells: Cells) -> Table:
                 text = Bold(text)
             elif least > 0 and len(groups) > 1:
                 text += f" ({short(sent / least, 2)}×)"
-            texts[group.variant, setting.name] = text
+            texts[group.variant, setting.name] = _with_divergence(text, group)
     note = "Mean over seeds. Bold: the cheapest algorithm that is shown to survive."
     return pivoted("costs", "Sent by all nodes in a run", note, texts)

@@ -1,5 +1,6 @@
 """A paragraph for a paper on how the runs of a task were made. All facts come from their files."""
 
+import functools
 import re
 from collections.abc import Callable, Iterable, Sequence
 
@@ -9,7 +10,14 @@ from healmpi_analysis.formatting import extent, listed, plural
 from healmpi_analysis.groups import Group, data_and_model, is_own, name_of
 from healmpi_analysis.records import Record, by
 from healmpi_analysis.scenario import FAULT_FREE
+from healmpi_analysis.study.options import further_options
 from healmpi_analysis.study.settings import Setting
+
+Labels = frozenset[str]
+"""The labels of some groups."""
+
+_NOTHING = "nothing"
+_NO_TUNING = "The files record no tuning."
 
 _PARTITIONS = {
     "iid": "at random",
@@ -20,19 +28,32 @@ _PARTITIONS = {
 
 
 def paragraph(settings: Sequence[Setting]) -> str:
-    """Describe data, training, faults, seeds, tuning and version. settings: those of one task."""
-    groups = [group for setting in settings for group in setting.groups]
+    """Describe data, training, faults, options, seeds, tuning and version of a task's settings."""
+    ranked = [group for setting in settings for group in setting.groups]
+    groups = [*ranked, *settings[0].references]
     runs = [run for group in groups for run in group.one_of_each_seed]
+    whose = functools.partial(_whose, groups, settings)
+
+    def each(describe: Callable[[Record], str]) -> str:
+        """The text that all runs have, or each text with the runs that have it."""
+        texts = _holders(groups, lambda run: [describe(run)])
+        if len(texts) == 1:
+            return next(iter(texts))
+        return listed([f"{text} ({whose(holders)})" for text, holders in texts.items()])
+
+    nodes = " or ".join(dict.fromkeys(str(group.runs[0].facts.nodes) for group in ranked))
+    is_tuned = any(_tried(run) != _NOTHING for run in runs)
     sentences = [
-        f"We ran {_names(runs)} with healmpi {_each(runs, _version)}.",
+        f"We ran {_names(runs)} with healmpi {each(_version)}.",
         *dict.fromkeys(_topology(run) for run in runs if is_own(run)),
-        f"The data were {_each(runs, _data)}, divided among {_each(runs, _nodes)} nodes "
-        f"{_partition(runs[0])}.",
-        f"Nodes trained the model {data_and_model(runs[0])[-1]} with {_each(runs, _training)}, "
-        f"at a learning rate of {_each(runs, _rate)}.",
-        f"A run took {_each(runs, _length)}.",
+        f"The data were {each(_data)}, divided among {nodes} nodes {_partition(runs[0])}.",
+        *(f"In {group.variant}, one node had all data." for group in settings[0].references),
+        f"Nodes trained the model {data_and_model(runs[0])[-1]} with {each(_training)}, "
+        f"at a learning rate of {each(_rate)}.",
+        f"A run took {each(_length)}.",
         _faults(groups),
-        _tuning(runs),
+        *_options(groups, whose),
+        f"For each algorithm we tuned {each(_tried)}." if is_tuned else _NO_TUNING,
         _seeds(groups),
         metrics.scored_models(runs),
         "We give means over live nodes and seeds, with 95 % intervals over seeds (Student's t).",
@@ -45,12 +66,41 @@ def _names(runs: Iterable[Record]) -> str:
     return listed([*dict.fromkeys(map(name_of, runs))])
 
 
-def _each(runs: Sequence[Record], describe: Callable[[Record], str]) -> str:
-    """The text that all runs have, or each text with the algorithms that have it."""
-    texts = by(runs, describe)
-    if len({_names(alike) for alike in texts.values()}) == 1:
-        return " or ".join(texts)
-    return listed([f"{text} ({_names(alike)})" for text, alike in texts.items()])
+def _holders(
+    groups: Sequence[Group], describe: Callable[[Record], Iterable[str]]
+) -> dict[str, Labels]:
+    """Return each text that describes a run, with the groups that have such a run."""
+    labels: dict[str, set[str]] = {}
+    for group in groups:
+        for text in (text for run in group.one_of_each_seed for text in describe(run)):
+            labels.setdefault(text, set()).add(group.label)
+    return {text: frozenset(holders) for text, holders in labels.items()}
+
+
+def _whose(groups: Sequence[Group], settings: Sequence[Setting], holders: Labels) -> str:
+    """Name some groups: by their algorithms or settings if they are all of those, else one by one."""
+    if len(holders) == len(groups):
+        return "all runs"
+    algorithms = by(groups, lambda group: name_of(group.runs[0]))
+    variants = by(groups, lambda group: group.variant)
+    of_settings = {f"runs with {setting.name}": setting.groups for setting in settings}
+    for parts in algorithms, variants, of_settings:
+        labels = {name: {group.label for group in part} for name, part in parts.items()}
+        whole = [name for name in parts if labels[name] <= holders]
+        if holders == {label for name in whole for label in labels[name]}:
+            return listed(whole)
+    return "; ".join(group.label for group in groups if group.label in holders)
+
+
+def _options(groups: Sequence[Group], whose: Callable[[Labels], str]) -> list[str]:
+    """Return sentences with the options that no other sentence gives, the most common first."""
+    holders = _holders(groups, further_options)
+    alike = by(holders, holders.get)
+    sentences = [
+        f"For {whose(labels)}, {listed(alike[labels])}."
+        for labels in sorted(alike, key=len, reverse=True)
+    ]
+    return [*sentences, "All other options had their defaults."]
 
 
 def _faults(groups: Sequence[Group]) -> str:
@@ -83,10 +133,6 @@ def _data(run: Record) -> str:
     return f"{name} ({read[0]})" if read else name
 
 
-def _nodes(run: Record) -> str:
-    return str(run.facts.nodes)
-
-
 def _partition(run: Record) -> str:
     name = run.config.get("partition.factory") or run.config.get("data.partition")
     options = {option: run.config.get(f"data.{option}") for option in ("alpha", "shards_per_node")}
@@ -101,10 +147,12 @@ def _training(run: Record) -> str:
     local = (
         plural(steps, "step") if steps else plural(config.get("learner.local_epochs", 1), "epoch")
     )
-    momentum = config.get("learner.momentum")
-    optimizer = str(config.get("learner.optimizer")) + (
-        f" (momentum {momentum})" if momentum else ""
-    )
+    terms = [
+        f"{name.replace('_', ' ')} {value}"
+        for name in ("momentum", "weight_decay")
+        if (value := config.get(f"learner.{name}"))
+    ]
+    optimizer = str(config.get("learner.optimizer")) + (f" ({', '.join(terms)})" if terms else "")
     return f"{optimizer}, batches of {config.get('learner.batch_size')} and {local} in each round"
 
 
@@ -134,18 +182,13 @@ def _length(run: Record) -> str:
     return f"{most}{length} in {time} time" + (f" with {listed(profiles)}" if profiles else "")
 
 
-def _tuning(runs: Sequence[Record]) -> str:
-    def tried(run: Record) -> str:
-        tuning = run.suite.get("tuning", {})
-        options = [
-            f"{option} among {listed([*map(str, values)])}"
-            for option, values in tuning.get("tried", {}).items()
-        ]
-        if not options:
-            return "nothing"
-        seeds = extent(tuning.get("seeds") or [0])
-        return f"{'; '.join(options)}, by {tuning.get('score')}, with the seed {seeds}"
-
-    if all(tried(run) == "nothing" for run in runs):
-        return "The files record no tuning."
-    return f"For each algorithm we tuned {_each(runs, tried)}."
+def _tried(run: Record) -> str:
+    tuning = run.suite.get("tuning", {})
+    options = [
+        f"{option} among {listed([*map(str, values)])}"
+        for option, values in tuning.get("tried", {}).items()
+    ]
+    if not options:
+        return _NOTHING
+    seeds = extent(tuning.get("seeds") or [0])
+    return f"{'; '.join(options)}, by {tuning.get('score')}, with the seed {seeds}"

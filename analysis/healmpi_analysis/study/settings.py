@@ -15,6 +15,7 @@ from healmpi_analysis.groups import (
     Task,
     differences,
     group_records,
+    has_own_rule,
     is_central,
     is_own,
     name_of,
@@ -45,12 +46,14 @@ class Setting:
 
 
 def subject_of(records: Sequence[Record], wanted: str = "") -> Subject:
-    """Return the algorithm with this name, or else the user's own ones, or else HEAL's variants.
+    """Return the algorithm with this name.
 
-    Raises AnalysisError.
+    Without a name, return the algorithms with a custom rule, or else those with a custom topology,
+    or else HEAL's variants. Raises AnalysisError.
     """
     if not wanted:
-        return is_own if any(map(is_own, records)) else is_heal
+        candidates = (subject for subject in (has_own_rule, is_own) if any(map(subject, records)))
+        return next(candidates, is_heal)
     names = dict.fromkeys(map(name_of, records))
     if wanted in names:
         return lambda run: name_of(run) == wanted

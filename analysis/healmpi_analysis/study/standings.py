@@ -2,6 +2,8 @@
 
 The best mean alone decides nothing: seeds differ. So the best algorithm is compared with each rival
 by their paired difference, and its lead is *clear* if it is better than all of them.
+
+An algorithm that has diverged with some seed is never the best, whatever its mean.
 """
 
 from collections import Counter
@@ -13,7 +15,7 @@ import numpy as np
 from healmpi_analysis import metrics
 from healmpi_analysis.formatting import listed
 from healmpi_analysis.groups import Group
-from healmpi_analysis.paired.differences import BETTER, compared
+from healmpi_analysis.paired.differences import BETTER, DIVERGED, compared
 from healmpi_analysis.results.caveats import NO_VERDICT, hardly_averaged
 from healmpi_analysis.study.settings import Setting
 
@@ -24,7 +26,7 @@ BEST, CLOSE, BEHIND = "best", "not clearly behind", "behind"
 class Entry:
     """How a group ends in its setting.
 
-    - standing: BEST, CLOSE, BEHIND or NO_VERDICT; '' if it is not ranked
+    - standing: BEST, CLOSE, BEHIND, DIVERGED or NO_VERDICT; '' if it is not ranked
     - withheld: why there is no verdict, in a sentence
     """
 
@@ -46,7 +48,7 @@ class Standings:
 
     @property
     def has_clear_lead(self) -> bool:
-        return len(self.names(BEST)) == 1 and not self.names(CLOSE, NO_VERDICT)
+        return len(self.names(BEST)) == 1 and not self.names(CLOSE, DIVERGED, NO_VERDICT)
 
 
 def standings_of(setting: Setting) -> Standings:
@@ -62,8 +64,11 @@ def _ranked(setting: Setting, groups: Sequence[Group]) -> list[Entry]:
     score = groups[0].runs[0].score
     finals = {group.label: metrics.mean_final_score(group.one_of_each_seed)[0] for group in groups}
     finite = [group for group in groups if np.isfinite(finals[group.label])]
+    stable = [group for group in finite if not group.diverged]
+    if not stable and any(group.diverged for group in groups):
+        return [Entry(group, DIVERGED if group.diverged else NO_VERDICT) for group in groups]
     # The scores of nodes that train alone say nothing about their algorithm.
-    fit = [group for group in finite if not hardly_averaged(group.side())] or finite or groups
+    fit = [group for group in stable if not hardly_averaged(group.side())] or stable or groups
     best = min(fit, key=lambda group: score.worsening(0.0, finals[group.label]))
     rivals = []
     for group in groups:
@@ -74,6 +79,8 @@ def _ranked(setting: Setting, groups: Sequence[Group]) -> list[Entry]:
             standing = NO_VERDICT
         elif not np.isfinite(finals[group.label]):
             standing = BEHIND if finite else NO_VERDICT
+        elif comparison.verdict == DIVERGED:
+            standing = DIVERGED
         elif finals[group.label] == finals[best.label]:
             standing = BEST
         else:
@@ -85,15 +92,17 @@ def _ranked(setting: Setting, groups: Sequence[Group]) -> list[Entry]:
 
 
 def who_is_best(every: Sequence[Standings]) -> str:
-    """Say in one sentence who ends best most often, and how often the subject does.
+    """Say who ends best most often, how often the subject does, and who cannot win.
 
     Returns '' if no setting has several algorithms to rank.
     """
     judged = [standings for standings in every if standings.names(BEST)]
+    diverged = [*dict.fromkeys(name for standings in every for name in standings.names(DIVERGED))]
+    barred = f"{listed(diverged)} cannot win where seeds have diverged." if diverged else ""
     if not judged:
         reasons = (entry.withheld for standings in every for entry in standings.entries)
-        return next(filter(None, reasons), "")
-    contested = sum(bool(standings.names(BEST, NO_VERDICT)) for standings in every)
+        return next(filter(None, reasons), barred)
+    contested = sum(bool(standings.names(BEST, DIVERGED, NO_VERDICT)) for standings in every)
     wins = Counter(name for standings in judged for name in standings.names(BEST))
     most = max(wins.values())
     winners = [name for name, count in wins.items() if count == most]
@@ -110,7 +119,7 @@ def who_is_best(every: Sequence[Standings]) -> str:
     subject = judged[0].setting.groups[0].variant
     if subject not in winners and contested > 1:
         sentence += f"; {subject} ends best in {wins[subject] or 'none'}"
-    return f"{sentence}."
+    return f"{sentence}. {barred}".strip()
 
 
 def _how_often(count: int, settings: int) -> str:

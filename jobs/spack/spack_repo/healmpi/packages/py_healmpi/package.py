@@ -62,6 +62,7 @@ class PyHealmpi(PythonPackage, CudaPackage):
     depends_on("py-xarray@2025.10.1:", type=("build", "run"), when="+analysis")
     depends_on("py-h5netcdf@1.7:", type=("build", "run"), when="+analysis")
     depends_on("py-scipy@1.16.1:", type=("build", "run"), when="+analysis")
+    depends_on("py-pylatexenc@2.10:", type=("build", "run"), when="+analysis")
 
     # By default Spack's test imports all packages, also those that need a variant.
     import_modules = ["healmpi", "healmpi.cli.dispatch"]  # noqa: RUF012
