@@ -138,7 +138,8 @@ def test_figures_are_named_after_the_score_and_better_is_down(tmp_path):
         over_cycles = main_figure(task.records)
         by_cost = list(costs(task.groups, looks_of(task.groups)))
     (axes,) = over_cycles.figure.axes
-    assert (over_cycles.title, axes.get_ylabel()) == ("Mae by fault", "mae (EUR)\nof held models")
+    assert over_cycles.title == "Mae during training"
+    assert axes.get_ylabel() == "mae (EUR)\nof held models"
     assert axes.get_yscale() == "log"
     assert axes.get_ylim()[1] > 40
     assert "Better is down and to the left." in by_cost[0].caption

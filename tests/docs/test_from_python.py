@@ -51,7 +51,8 @@ def test_the_recipe_races_a_rule_under_its_name(here, monkeypatch):
     names = ["Pull (ours)", "Gossip", "FedAvg", "HEAL+"]
     assert len(runs) == 20 and runs["valid"].all()
     assert "Pull" in runs["result"].iloc[0].options["rule.factory"]
-    assert [text.get_text() for text in axes.figure.legends[0].get_texts()] == names
+    legend = [text.get_text() for text in axes.figure.legends[0].get_texts()]
+    assert legend == [*names, "range of seeds"]
     for name, line in zip(names, axes.lines, strict=True):
         scores = runs["averaged_accuracy_mean"][runs["algorithm"] == name]
         low, high = scipy.stats.ttest_1samp(scores, 0).confidence_interval(0.95)
