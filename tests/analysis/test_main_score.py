@@ -138,7 +138,8 @@ def test_figures_are_named_after_the_score_and_better_is_down(tmp_path):
         over_cycles = main_figure(task.records)
         by_cost = list(costs(task.groups, looks_of(task.groups)))
     (axes,) = over_cycles.figure.axes
-    assert (over_cycles.title, axes.get_ylabel()) == ("Mae by fault", "mae (EUR)\nof held models")
+    assert over_cycles.title == "Mae during training"
+    assert axes.get_ylabel() == "mae (EUR)\nof held models"
     assert axes.get_yscale() == "log"
     assert axes.get_ylim()[1] > 40
     assert "Better is down and to the left." in by_cost[0].caption
@@ -220,7 +221,7 @@ def test_seeds_on_different_numbers_of_ranks_are_one_curve_over_simulated_time(t
     )
     second = replace(second, facts=replace(second.facts, ranks=2))
     (legend,) = main_figure([first, second]).figure.legends
-    assert [text.get_text() for text in legend.get_texts()] == ["heal"]
+    assert [text.get_text() for text in legend.get_texts()] == ["heal", "range of seeds"]
 
 
 GOAL = 0.7
