@@ -3,7 +3,7 @@
 docs/costs.md     rivals.py, run.py, beside_release.py, opacus_rate.py
 docs/library.md   recipes.py, drawn_teams.py, gain.py, spot.py, bad_links.py, sizes.py
 docs/contest.md   peer_contest.py
-docs/findings.md  differences.py, round_times.py, on_hosts.py, decentralizepy_check.py
+docs/findings.md  differences.py, periods.py, round_times.py, on_hosts.py, decentralizepy_check.py
 docs/claim.md     healing.py
 docs/scale.md     simgrid_cycles.py
 

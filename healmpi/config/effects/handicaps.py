@@ -33,8 +33,8 @@ def _of_loss(config: Config) -> str:
     loses_messages = is_planned or config.network.loss or config.network.gemodel
     waits = issubclass(config.chosen.rule, Heal) and config.clock.kind != LOCKSTEP
     # Otherwise the period covers each round with its deadlines, see clocks/period.py.
-    outlasts = config.hubs_wanted > 1 if config.chosen.topology.static else config.run.seconds
-    may_skip_cycles = outlasts or config.clock.period_s
+    has_several_servers = config.chosen.topology.static and config.hubs_wanted > 1
+    may_skip_cycles = has_several_servers or config.run.seconds or config.clock.period_s
     if not (loses_messages and waits and may_skip_cycles):
         return ""
     reason = "it sends no model twice, so a round can wait for its deadline"

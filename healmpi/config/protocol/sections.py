@@ -188,8 +188,9 @@ class ClockSection(Section):
     )
     period_s: float = option(
         0.0,
-        "Seconds between the starts of a node's cycles. 0: what the rule's round and its "
-        "traffic need, see docs/clocks.md. A node that has not finished its round starts the next one later.",
+        "Seconds between the starts of a node's cycles. A node begins at most one round in a cycle. "
+        "0: with `run.seconds`, so short that no node waits for it; otherwise a whole round. See "
+        "docs/clocks.md.",
         low=0.0,
         high=1e6,
     )
