@@ -256,10 +256,11 @@ class Node(Stateful):
         self._is_due = self._learns = False
         self._link_free = tick
         number = rule.number_round(tick)
+        actions: list[Action] = []
         if self._has_graph_for_each_round():
             for offset in self.overlay.offsets:
-                self.overlay.advance(offset, tick, number)
-        return rule.begin(tick, self._cycle)
+                actions += self.overlay.advance(offset, tick, number)
+        return actions + rule.begin(tick, self._cycle)
 
     def _has_graph_for_each_round(self) -> bool:
         """Whether the overlay looks up its peers by a number, which must then be that of the round.

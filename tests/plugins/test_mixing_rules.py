@@ -41,6 +41,7 @@ BUSY = [
     "network.model_mb=0.3",
     "compute.profile=stragglers",
 ]
+RACE = [*BUSY, "clock.phases=common", "clock.period_s=0", "run.seconds=2"]
 REAL_TIME = ["clock.kind=realtime", "clock.period_s=0.2"]
 NORMED = ["model.name=custom", "model.factory=normed:normed"]
 
@@ -79,6 +80,9 @@ RUNS = {
     "qgm": [*BASE, QGM, *FAULTS, *BUSY],
     "choco": [*BASE, CHOCO, *FAULTS, *BUSY, "rule.codec=bf16"],
     "dfedsam": [*BASE, DFEDSAM, *FAULTS, *BUSY],
+    "race with notices": [*BASE, QGM, *FAULTS, *RACE, "topology.name=one-peer"],
+    "race without waits": [*BASE, QGM, *FAULTS, *RACE, "topology.name=newscast"],
+    "race in slots": [*BASE, rule("Everything"), *FAULTS, *RACE, "topology.name=newscast"],
 }
 
 
