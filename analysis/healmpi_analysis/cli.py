@@ -160,6 +160,8 @@ def _add_report(parser: argparse.ArgumentParser) -> None:
     add("--title", default="", help="heading of the page (default: the title of the suite)")
     text = "the algorithm that is compared with all others (default: your own, or else HEAL)"
     add("--subject", default="", metavar="NAME", help=text)
+    text = "the score that all runs are compared by, such as own_accuracy (default: task.score)"
+    add("--score", default="", metavar="NAME", help=text)
     text = "number of groups that get figures of single nodes (default: 6)"
     add("--detailed", type=_count, default=6, metavar="N", help=text)
     text = (

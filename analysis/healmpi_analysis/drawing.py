@@ -10,13 +10,14 @@ from healmpi_analysis.caveats import divergence_in
 from healmpi_analysis.contest.figure import map_picture
 from healmpi_analysis.contest.profile import profile_picture
 from healmpi_analysis.contest.results import Contest
+from healmpi_analysis.figures import rule_numbers
 from healmpi_analysis.figures.curves import BYTES, Curves
 from healmpi_analysis.figures.picture import Picture
-from healmpi_analysis.figures.style import house_style
+from healmpi_analysis.figures.style import house_style, looks_of
 from healmpi_analysis.folder import Folder
 from healmpi_analysis.hubs.timeline import dullness
 from healmpi_analysis.paired.figure import paired_picture
-from healmpi_analysis.sections import ALL, FIRST, HUBS, PAIRED, Drawn, Result
+from healmpi_analysis.sections import ALL, FIRST, HUBS, NUMBERS, PAIRED, Drawn, Result
 
 MOST_ANIMATED = 6
 """Number of runs among which the section on hubs lets the reader choose."""
@@ -38,6 +39,7 @@ class Drawing:
         for result in self._results:
             if result.is_scored:
                 self._draw_main(result)
+            self._draw_numbers(result)
         comparisons = [duel for result in self._results for duel in result.comparisons]
         with house_style():
             if PAIRED in questions and not all(duel.withheld for duel in comparisons):
@@ -84,6 +86,12 @@ class Drawing:
         for name, data in files.items():
             self._folder.save(name, data)
         self._drawn.for_paper += files
+
+    def _draw_numbers(self, result: Result) -> None:
+        groups = result.task.groups
+        with house_style():
+            pictures = [*rule_numbers.over_the_run(groups, looks_of(groups, self._algorithms))]
+        result.figures[NUMBERS] = [self._saved(picture, result.place) for picture in pictures]
 
     def _saved(self, picture: Picture, folder: str, is_folded: bool = False) -> str:
         """Save the files of a picture, and return its HTML."""

@@ -23,8 +23,9 @@ from healmpi_analysis.results.scores import ACCURACY
 
 MANIFEST = ".healmpi-export"
 _SECTIONS = {
-    "accuracy": ("accuracy", "averaged", "own", "class"),
+    "accuracy": ("accuracy", "averaged", "own", "mean", "class"),
     "traffic": ("messages", "bytes", "kind", "model", "sent", "link", "hub", "other"),
+    "rule": ("rule",),
     "time": ("seconds", "elapsed", "wall", "phase"),
 }
 """TensorBoard section -> first words of the names of its columns. Scores other than accuracy go

@@ -49,7 +49,7 @@ def difference(score: StoredScore, scale: float, value: float) -> str:
     """Format a difference with its sign: of accuracy in points, otherwise in the unit of the score."""
     if not math.isfinite(value):
         return number(value, 0)
-    return f"{100 * value:+z.1f}" if score == ACCURACY else f"{value:+z.{decimals(scale, 3)}f}"
+    return f"{100 * value:+z.1f}" if score.is_accuracy else f"{value:+z.{decimals(scale, 3)}f}"
 
 
 def with_interval(score: StoredScore, scale: float, mean: float, low: float, high: float) -> str:

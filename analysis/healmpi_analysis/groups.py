@@ -43,6 +43,9 @@ DETAILED = 6
 _DATA, _MODEL, _CUSTOM_PARTITION = "data.dataset", "model.name", "partition.factory"
 OF_A_TASK = ("data.", "partition.", "model.", "task.")
 
+_WITHIN_A_TASK = ("task.goals", "model.local")
+"""These may differ between the runs of a task. Local layers belong to an algorithm, as in FedPer."""
+
 _WITHOUT_EFFECT_ON_ONE_NODE = (
     PARTITION, "data.alpha", "data.shards_per_node", "data.label_groups", "model.initial",
 )  # fmt: skip
@@ -318,7 +321,7 @@ def _task(record: Record, *, one_node: bool = False) -> tuple:
 
     one_node: omit the options that have no effect on a single node.
     """
-    ignored = ("task.goals", *(_WITHOUT_EFFECT_ON_ONE_NODE if one_node else ()))
+    ignored = (*_WITHIN_A_TASK, *(_WITHOUT_EFFECT_ON_ONE_NODE if one_node else ()))
     options = tuple(
         (name, value)
         for name, value in options_of(record)
@@ -389,7 +392,9 @@ def _task_names(firsts: Sequence[Record]) -> list[str]:
     for name, record in zip(plain, firsts, strict=True):
         alike = [one.config for one, other in zip(firsts, plain, strict=True) if other == name]
         options = [
-            one for one in differences(alike) if one.startswith(OF_A_TASK) and one != "task.goals"
+            one
+            for one in differences(alike)
+            if one.startswith(OF_A_TASK) and one not in _WITHIN_A_TASK
         ]
         if record.config.get(PARTITION, IID) != IID and PARTITION not in options:
             options.insert(0, PARTITION)

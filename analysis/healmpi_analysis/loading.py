@@ -15,6 +15,7 @@ from healmpi_analysis import metrics
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.groups import group_records
 from healmpi_analysis.records import Record, read_all
+from healmpi_analysis.results.curves import RULE
 from healmpi_analysis.series import UNITS, column_of
 from healmpi_analysis.source import open_source, verification
 
@@ -51,8 +52,9 @@ def load(places: Places, *, quiet: bool = True, verify: bool = True) -> xarray.D
     cycles = np.unique(np.concatenate([record.cycles for record in records]))
     rows = [np.searchsorted(cycles, record.cycles) for record in records]
     units = {name: unit for record in records for name, unit in record.score_units.items()}
+    numbers = {RULE + name: "1" for record in records for name in record.facts.numbers}
     variables = {}
-    for name, unit in (units | UNITS).items():
+    for name, unit in (units | UNITS | numbers).items():
         table = np.full((len(records), len(cycles)), np.nan)
         for mine, places, record in zip(table, rows, records, strict=True):
             if name in record.series:
@@ -112,8 +114,10 @@ def _score_columns(record: Record, others: Collection[str]) -> dict[str, float]:
 
     others: names of the other columns, which the column of the score must not clash with.
     """
-    finals = {column_of(record.score, others): metrics.last_score(record.held)}
-    finals |= {record.column(): metrics.last_score(record)} if record.is_averaged else {}
+    finals = {}
+    for run in (record.judged_by(""), record):
+        finals[column_of(run.score, others)] = metrics.last_score(run.held)
+        finals |= {run.column(): metrics.last_score(run)} if run.is_averaged else {}
     return finals | {
         f"cycles_to_{goal}": metrics.cycles_to(record, float(goal)) for goal in record.facts.goals
     }
@@ -132,9 +136,10 @@ def nodes(path: str | Path, *, verify: bool = True) -> xarray.Dataset:
         )
     with verification(verify), open_source(records[0].path) as source:
         size, cycles = source.facts.nodes, source.cycles
-        names = ["scores", "accuracy", *_NODE_TABLES]
+        names = ["scores", "rule_numbers", "accuracy", *_NODE_TABLES]
         tables = {name: source.read(name, 0, len(cycles)) for name in names}
-        scores = tables.pop("scores")
+        scores, numbers = tables.pop("scores"), np.moveaxis(tables.pop("rule_numbers"), 2, 0)
+        tables |= zip((RULE + name for name in source.facts.numbers), numbers, strict=True)
         if scores.shape[2]:
             # The table `accuracy` is only filled for tasks without other scores.
             del tables["accuracy"]

@@ -14,6 +14,7 @@ from healmpi_analysis.ratios import Time
 from healmpi_analysis.records import Record
 from healmpi_analysis.results import curves
 from healmpi_analysis.results.integrity import damage_of
+from healmpi_analysis.results.scores import MEAN_MODEL, OWN
 from healmpi_analysis.source import BLOCK_BYTES, Source
 
 _TICK_S = 1e-6
@@ -32,7 +33,20 @@ def final_score(record: Record) -> float:
 
 def scored_models(records: Sequence[Record]) -> str:
     """Say in a sentence which models the scores of these runs are about."""
-    averaged, older = "Scores are those of each node's last averaged model", "before schema 1.15"
+    prefixes = {record.prefix for record in records}
+    if prefixes == {MEAN_MODEL}:
+        return "Scores are those of the mean of all honest nodes' last averaged models."
+    if prefixes != {OWN}:
+        return _averaged_or_held(records, "before schema 1.15")
+    own_data = "the test set weighted by the labels of its training samples"
+    if any(record.has_owners for record in records):
+        own_data = "the test samples of its owners"
+    return f"{_averaged_or_held(records, 'before schema 1.23')} Each node is scored on {own_data}."
+
+
+def _averaged_or_held(records: Sequence[Record], older: str) -> str:
+    """older: when files were written that have only scores of held models."""
+    averaged = "Scores are those of each node's last averaged model"
     count = sum(not record.is_averaged for record in records)
     if not count:
         return f"{averaged}."

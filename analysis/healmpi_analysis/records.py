@@ -8,21 +8,23 @@ with the first recorded cycle and include warm-up cycles.
 import functools
 import json
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pandas as pd
 
-from healmpi_analysis import settings, terminal, workers
+from healmpi_analysis import judging, settings, terminal, workers
 from healmpi_analysis.errors import AnalysisError, Damage, TooManyOpen, Unreachable
+from healmpi_analysis.files.stored_options import given_in
 from healmpi_analysis.results import reader
 from healmpi_analysis.results.caveats import Conditions
+from healmpi_analysis.results.curves import RULE
 from healmpi_analysis.results.peer_log import is_peer_log
-from healmpi_analysis.results.scores import AVERAGED, OWN, StoredScore
+from healmpi_analysis.results.scores import AVERAGED, OWN, StoredScore, prefix_in
 from healmpi_analysis.scenario import flatten, scenario_of
-from healmpi_analysis.series import TABLES, column_of, measure, names_of_main
+from healmpi_analysis.series import TABLES, Form, column_of, measure, names_of_main
 from healmpi_analysis.source import Facts, find, open_source
 
 CHURN = "churn"
@@ -30,6 +32,8 @@ CHURN = "churn"
 
 _DIVERGED = "of live nodes are not finite"
 """In the files of all versions, these words are in the reason of a run that has diverged."""
+
+SCORE = "task.score"
 
 
 @dataclass(frozen=True)
@@ -48,6 +52,8 @@ class Record:
       models; absent if the file has only scores of held models
     - own_accuracy: mean accuracy of the same nodes on their own data, see `own`; nan if not
       recorded
+    - if another form of the main score leads, such as own_accuracy, it has all these columns too
+    - rule_NAME: mean of a number that the rule has recorded, over live nodes that are not Byzantine
     - evaluated, live, hubs: number of nodes; hubs are live nodes that consider themselves hubs
     - stale: number of live nodes that used no other node's model in this cycle
     - messages, model_messages, bytes: sent by all nodes in this cycle
@@ -79,6 +85,8 @@ class Record:
     config: 'section.option' -> value.
     is_averaged: whether `main` and `column` refer to the nodes' last averaged models. Otherwise
         they refer to the models that the nodes held.
+    prefix: the form of the main score by which the run is judged, see results.scores.PREFIXES.
+    forms: those that it has measured, by their prefix.
     rounds: float64 [cycles], share of the live nodes that ended a round in each cycle. None if
         the times of averages were not recorded.
     averages, period_s: see results.caveats.Conditions.
@@ -101,6 +109,16 @@ class Record:
     averages: float = np.nan
     period_s: float = np.nan
     link_spread: float = np.nan
+    prefix: str = ""
+    forms: dict[str, Form] = field(default_factory=dict)
+
+    def judged_by(self, prefix: str) -> Record:
+        """The same run with another form of its main score; itself if it has not measured that."""
+        if prefix == self.prefix or prefix not in self.forms:
+            return self
+        columns, is_averaged = self.forms[prefix]
+        series = self.series.assign(**columns)
+        return replace(self, series=series, is_averaged=is_averaged, prefix=prefix)
 
     @property
     def ends_at_goal(self) -> bool:
@@ -184,28 +202,33 @@ class Record:
 
     @property
     def score(self) -> StoredScore:
-        """The main score of the task. All comparisons use it."""
-        return self.facts.scores[0]
+        """The leading score: the main one of the task, in its chosen form. Comparisons use it."""
+        return self.facts.scores[0].with_prefix(self.prefix)
 
     def column(self, part: str = "") -> str:
-        """Return the name of the column of `series` with the main score.
+        """Return the name of the column of `series` with the leading score.
 
         part: '' for the mean, 'std', 'min' or 'max' (the worst node), or 'settled'.
         """
-        mean = AVERAGED + column_of(self.score) if self.is_averaged else column_of(self.score)
+        mean, *_ = names_of_main(self.score, AVERAGED if self.is_averaged else "")
         return f"{mean}_{part}" if part else mean
 
     @property
     def score_units(self) -> dict[str, str]:
         """The columns of `series` that belong to the scores of the task, and their units."""
-        prefixes = ("", AVERAGED) if self.is_averaged else ("",)
-        of_main = [name for prefix in prefixes for name in names_of_main(self.score, prefix)]
+        of_main = [
+            name
+            for score in (self.facts.scores[0], self.score)
+            for models in ("", AVERAGED)
+            for name in names_of_main(score, models)
+            if name in self.series
+        ]
         of_others = {column_of(score): score.unit for score in self.facts.scores[1:]}
         return dict.fromkeys(of_main, self.score.unit) | of_others
 
     @functools.cached_property
     def main(self) -> pd.Series:
-        """Mean of the main score in the evaluated cycles, index `cycle`; see `is_averaged`."""
+        """Mean of the leading score in the evaluated cycles, index `cycle`; see `is_averaged`."""
         return self.series[self.column()].dropna()
 
     @property
@@ -216,7 +239,11 @@ class Record:
         partition 'natural', the test samples of its owners.
         """
         unknown = pd.Series(dtype=np.float64)
-        return self.series.get(f"{OWN}{self.score.name}", unknown).dropna()
+        return self.series.get(self.facts.scores[0].with_prefix(OWN).name, unknown).dropna()
+
+    def number(self, name: str) -> pd.Series:
+        """A number of the rule, in the cycles in which it was recorded; index `cycle`."""
+        return self.series.get(RULE + name, pd.Series(dtype=np.float64)).dropna()
 
     @property
     def has_owners(self) -> bool:
@@ -256,7 +283,8 @@ def read_record(path: Path | str) -> Record:
     with open_source(path, TABLES) as source:
         fields = measure(source)
         source.check_passed()
-    return Record(facts=source.facts, config=flatten(source.facts.config), **fields)
+    record = Record(facts=source.facts, config=flatten(source.facts.config), **fields)
+    return record.judged_by(prefix_in(record.config[SCORE], record.score))
 
 
 # Many runs.
@@ -310,7 +338,11 @@ def read_all(places: Sequence[Path], *, quiet: bool = True) -> Reading:
 
 
 def harmonized(records: Sequence[Record], corrections: bool = True) -> list[Record]:
-    """Make runs comparable: see settings.py. Faults get their wording from runs that record one."""
+    """Make runs comparable: see judging.py and settings.py.
+
+    Faults get their wording from runs that record one.
+    """
+    records = _judged_alike(records)
     runs = [settings.Run(dict(record.config), record.facts.provenance) for record in records]
     settings.make_comparable(runs, corrections)
     pairs = list(zip(runs, records, strict=True))
@@ -320,6 +352,47 @@ def harmonized(records: Sequence[Record], corrections: bool = True) -> list[Reco
         facts = replace(record.facts, scenario=record.facts.scenario or words.get(_faults(run), ""))
         comparable.append(replace(record, config=run.options, facts=facts))
     return comparable
+
+
+def _judged_alike(records: Sequence[Record]) -> list[Record]:
+    """Give runs with and without local layers one score, unless their users have set one."""
+    of_scores = by(records, lambda record: record.facts.scores[0])
+    choices = {
+        main: judging.common_choice([*map(_judged, runs)]) for main, runs in of_scores.items()
+    }
+    found = []
+    for record in records:
+        choice = choices[record.facts.scores[0]]
+        if choice is not None and not _judged(record).is_given:
+            record = _with_score(record, choice.option)
+        found.append(record)
+    return found
+
+
+def _judged(record: Record) -> judging.Judged:
+    is_given = SCORE in given_in(record.facts.provenance, record.facts.config)
+    has_local_layers = bool(record.facts.config["model"]["local"])
+    return judging.Judged(record.config[SCORE], record.prefix, is_given, has_local_layers)
+
+
+def _with_score(record: Record, option: str) -> Record:
+    """The run as if it had this `task.score`; itself if it has not measured that score."""
+    prefix = prefix_in(option, record.facts.scores[0])
+    if prefix not in record.forms:
+        return record
+    return replace(record.judged_by(prefix), config=record.config | {SCORE: option})
+
+
+def judged_by_name(records: Sequence[Record], name: str) -> list[Record]:
+    """Judge all runs with scores by the one of this name. Raises AnalysisError if any lacks it."""
+    for record in records:
+        known = [record.facts.scores[0].with_prefix(prefix).name for prefix in record.forms]
+        if len(record.main) and name not in known:
+            raise AnalysisError(
+                f"--score {name}: {record.path} has not recorded that; expected one of "
+                f"{', '.join(known)}, or runs with this task.score"
+            )
+    return [_with_score(record, name) for record in records]
 
 
 def _faults(run: settings.Run) -> str:

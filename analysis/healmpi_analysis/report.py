@@ -16,7 +16,7 @@ reason. The new report replaces the old one only when it is complete (folder.py)
 import re
 import textwrap
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pandas as pd
@@ -31,7 +31,14 @@ from healmpi_analysis.formatting import Table
 from healmpi_analysis.groups import DETAILED, chosen, group_records, split_tasks
 from healmpi_analysis.metrics import final_distance
 from healmpi_analysis.paired import texts as paired_texts
-from healmpi_analysis.records import Reading, Record, counted, read_all, without_damaged
+from healmpi_analysis.records import (
+    Reading,
+    Record,
+    counted,
+    judged_by_name,
+    read_all,
+    without_damaged,
+)
 from healmpi_analysis.sections import ALL, FIRST, HEADINGS, HUBS, PAIRED, Drawn, Result
 from healmpi_analysis.source import find_peer_logs, open_source
 from healmpi_analysis.study.settings import subject_of
@@ -74,6 +81,7 @@ class Wanted:
     - figures: False makes only tables
     - questions: keys of HEADINGS, which get figures too; empty: sections.USUAL
     - subject: see study.settings.subject_of
+    - score: see records.judged_by_name; empty: those of the runs
     - tasks, algorithms: see groups.chosen
     """
 
@@ -84,6 +92,7 @@ class Wanted:
     tasks: Sequence[str] = ()
     algorithms: Sequence[str] = ()
     subject: str = ""
+    score: str = ""
 
     def asks(self, question: str) -> bool:
         """Whether the page has this section."""
@@ -111,6 +120,8 @@ def make_report(
     reading = read_all(places, quiet=quiet)
     if not reading.records:
         raise reading.error()
+    if score := wanted.get("score"):
+        reading = replace(reading, records=judged_by_name(reading.records, score))
     of_suites = {record.suite.get("title") for record in reading.records} - {None, ""}
     title = title or (str(of_suites.pop()) if len(of_suites) == 1 else name)
     return without_damaged(
@@ -122,9 +133,10 @@ def _of_peers(paths: Sequence[Path], out: Path, name: str, wanted: Wanted) -> Re
     """Write the report on logs of peers. Raises AnalysisError."""
     from healmpi_analysis.peers import write_report  # imports matplotlib
 
-    if wanted.questions or wanted.tasks or wanted.algorithms or wanted.subject:
+    if wanted.questions or wanted.tasks or wanted.algorithms or wanted.subject or wanted.score:
         raise AnalysisError(
-            "--question, --task, --algorithms and --subject are for runs, not for logs of peers"
+            "--question, --task, --algorithms, --subject and --score are for runs, not for logs "
+            "of peers"
         )
     read, refused = write_report(paths, Folder(out, MANIFEST, PAGE), PAGE, name, wanted.figures)
     return Report(out / PAGE, read, read, refused, [why for _, why in refused], what="peers")
@@ -218,6 +230,8 @@ class _Writer:
             ALL: lambda: sections.everything(results, tables),
         }
         for question, heading in HEADINGS.items():
+            if question == ALL and (numbers := sections.rule_numbers(results)):
+                yield page.section(sections.NUMBERS, "What has the rule recorded?", numbers)
             if question == ALL and (paper := sections.paper(results, for_paper)):
                 yield page.section("paper", sections.PAPER, paper)
             body = bodies[question]() if self._wanted.asks(question) else ""

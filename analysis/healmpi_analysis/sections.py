@@ -47,6 +47,9 @@ NEEDS = {
 }
 """What a question needs for an answer."""
 
+NUMBERS = "numbers"
+"""The key in `Result.figures` of the numbers that rules have recorded. They are always drawn."""
+
 PAPER = "For your paper"
 
 MOST_TASKS = 2
@@ -165,6 +168,11 @@ def _with_figures(
         return shown + page.pictures(result.figures.get(question, ()))
 
     return _by_task(results, of_task)
+
+
+def rule_numbers(results: Sequence[Result]) -> str:
+    """Return the figures of the numbers that rules have recorded; '' if there are none."""
+    return _by_task(results, lambda result: "".join(result.figures.get(NUMBERS, ())))
 
 
 def paired(results: Sequence[Result], drawn: Iterable[str]) -> str:

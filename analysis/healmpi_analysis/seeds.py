@@ -9,7 +9,7 @@ from typing import NamedTuple
 import numpy as np
 
 from healmpi_analysis import statistics
-from healmpi_analysis.results.scores import ACCURACY, StoredScore
+from healmpi_analysis.results.scores import StoredScore
 
 FEWEST_FOR_INTERVAL = 6
 """With fewer seeds, a band is their range. The 95 % interval of three seeds is almost three times as
@@ -49,9 +49,10 @@ def mean_and_bounds(
         if not np.isfinite(value):
             return float(value), statistics.Bounds(np.nan, np.nan, "")
     is_error_or_count = score is None or not score.higher_is_better
-    cannot_be_negative = score == ACCURACY or (is_error_or_count and min(values, default=0) >= 0)
+    is_accuracy = score is not None and score.is_accuracy
+    cannot_be_negative = is_accuracy or (is_error_or_count and min(values, default=0) >= 0)
     least = 0.0 if cannot_be_negative else -np.inf
-    most = 1.0 if score == ACCURACY else np.inf
+    most = 1.0 if is_accuracy else np.inf
     return statistics.mean(values), statistics.of_mean(values, least, most)
 
 

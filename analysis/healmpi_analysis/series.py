@@ -2,7 +2,7 @@
 
 import zlib
 from collections.abc import Collection, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import pandas as pd
@@ -10,7 +10,7 @@ import pandas as pd
 from healmpi_analysis.results import curves
 from healmpi_analysis.results.hosting import as_index, of_ranks
 from healmpi_analysis.results.schema import STEPS
-from healmpi_analysis.results.scores import AVERAGED, StoredScore
+from healmpi_analysis.results.scores import AVERAGED, MEAN_MODEL, OWN, StoredScore
 from healmpi_analysis.source import Facts, Source
 
 # fmt: off
@@ -18,6 +18,7 @@ TABLES = (
     "accuracy", "scores", "alive", "is_hub", "incarnation", "staleness", "model_crc32", "own_accuracy", "seconds",
     "messages_out", "messages_in", "bytes_out", "bytes_in",
     "averaged_accuracy", "averaged_scores", "averaged_loss", "averaged_s", "consensus_distance", "link_bytes", *STEPS,
+    "averaged_own_score", "mean_model_score", "rule_numbers",
 )
 """Tables of /cycles that are read."""
 
@@ -34,6 +35,17 @@ NOT_THE_ALGORITHM = ("harness", "evaluation")
 """Phases that belong to the benchmark, not to the algorithm."""
 
 _OF_SIMULATED_TIME = ("work_s", "uplink_s", "age_s", "age_cycles")
+
+
+class Form(NamedTuple):
+    """One form of the main score of a run, see results.scores.PREFIXES.
+
+    - columns: those of `names_of_main`, by name: float64 [cycles]
+    - is_averaged: whether there are columns for the last averaged models
+    """
+
+    columns: dict[str, np.ndarray]
+    is_averaged: bool
 
 
 def column_of(score: StoredScore, others: Collection[str] = UNITS) -> str:
@@ -57,6 +69,7 @@ def measure(source: Source) -> dict[str, Any]:
     was_hub = np.zeros(len(faults), bool)
     incarnation = np.zeros((1, facts.nodes), np.int64)
     has_averaged_scores = False
+    own, mean_model = _Form(facts.scores, OWN), _Form(facts.scores, MEAN_MODEL)
     rounds = _Rounds(facts.nodes)
     averages = curves.Averages(facts.nodes)
     uplinks = _Uplinks(facts.nodes)
@@ -78,6 +91,7 @@ def measure(source: Source) -> dict[str, Any]:
                 "hub_set": np.array([zlib.crc32(one) for one in np.packbits(hub, axis=1)], int),
             }
             | _scores(facts.scores, block, counted, stayed)
+            | _rule_numbers(facts.numbers, block, counted)
             | {"consensus_distance": curves.measured(block["consensus_distance"], alive).mean}
             | curves.steps_in(block)
             | {"ready_s": _ready_s(block, counted)}
@@ -86,6 +100,8 @@ def measure(source: Source) -> dict[str, Any]:
             | clock.add(block["seconds"])
             | _simulated(block, alive, hub, duration)
         )
+        own.add(block, counted, stayed)
+        mean_model.add(block, counted, stayed)
         rounds.add(block, alive)
         averages.add(block)
         if times is not None:
@@ -116,6 +132,7 @@ def measure(source: Source) -> dict[str, Any]:
         "faults": faults,
         "rank_table": ranks,
         "is_averaged": is_averaged,
+        "forms": {"": Form({}, is_averaged)} | own.by_prefix() | mean_model.by_prefix(),
         "rounds": rounds.shares(),
         "averages": averages.count,
         "period_s": np.nan if times is None else curves.period_of(times),
@@ -155,7 +172,41 @@ def _of_main(
 def names_of_main(score: StoredScore, models: str) -> list[str]:
     """Return the columns of the main score. models: AVERAGED, or '' for the held models."""
     parts = "", "_std", f"_{score.worst_name}", "_settled"
-    return [models + column_of(score) + part for part in parts]
+    # `own_accuracy` is among the UNITS, but as this very score.
+    column = score.name if score.is_accuracy else column_of(score)
+    return [models + column + part for part in parts]
+
+
+class _Form:
+    """Makes, block by block, the columns of the main score with a prefix."""
+
+    def __init__(self, scores: Sequence[StoredScore], prefix: str):
+        self._scores, self._prefix = scores, prefix
+        self._score = scores[0].with_prefix(prefix)
+        self._pieces: list[dict[str, np.ndarray]] = []
+        self._is_measured = self._is_averaged = False
+
+    def add(self, block: curves.Block, counted: np.ndarray, stayed: np.ndarray) -> None:
+        block = curves.scored_with(block, self._scores, self._prefix)
+        (held,) = curves.scores_in(block, counted)
+        of_averaged = _of_main(self._score, AVERAGED, curves.fair_score(block, counted), stayed)
+        self._pieces.append(_of_main(self._score, "", held, stayed) | of_averaged)
+        self._is_measured |= bool(held.count.any())
+        self._is_averaged |= not np.isnan(block["averaged_scores"]).all()
+
+    def by_prefix(self) -> dict[str, Form]:
+        """Return the entry of Record.forms; none if the run has not measured this form."""
+        if not self._is_measured:
+            return {}
+        names = self._pieces[0] if self._is_averaged else names_of_main(self._score, "")
+        columns = {name: np.concatenate([piece[name] for piece in self._pieces]) for name in names}
+        return {self._prefix: Form(columns, self._is_averaged)}
+
+
+def _rule_numbers(
+    names: Sequence[str], block: curves.Block, counted: np.ndarray
+) -> dict[str, np.ndarray]:
+    return {name: one.mean for name, one in curves.rule_numbers(block, names, counted).items()}
 
 
 def _ready_s(block: curves.Block, counted: np.ndarray) -> np.ndarray:

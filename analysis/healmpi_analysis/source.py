@@ -30,7 +30,7 @@ from healmpi_analysis.results import parts, peer_log, reader
 from healmpi_analysis.results.integrity import DIGEST, FAULTS, Passed, damage_of, table_of
 from healmpi_analysis.results.joining import Joined, joined
 from healmpi_analysis.results.schema import FAULT_COLUMNS, OUTDATED, PART_SCHEMA, SCHEMA
-from healmpi_analysis.results.scores import ACCURACY, StoredScore, all_goals, scores_of
+from healmpi_analysis.results.scores import ACCURACY, StoredScore, all_goals, numbers_of, scores_of
 from healmpi_analysis.results.upgrade import Upgraded
 
 BLOCK_BYTES = 32 * 1024 * 1024
@@ -99,6 +99,7 @@ class Facts:
     title, scenario: as stored; the scenario is empty if unknown.
     run_id: identifies this execution; empty if unknown.
     scores: the scores of its task, the main one first.
+    numbers: names of the numbers that its rule records.
     epsilons: the figures of merit in EPSILONS that it has; empty for parts.
     healing: the same for HEALING.
     """
@@ -121,6 +122,7 @@ class Facts:
     scenario: str
     run_id: str = ""
     scores: tuple[StoredScore, ...] = (ACCURACY,)
+    numbers: tuple[str, ...] = ()
     epsilons: dict[str, float] = field(default_factory=dict)
     healing: dict[str, float] = field(default_factory=dict)
 
@@ -295,6 +297,7 @@ def _facts(path: Path, root: Upgraded | Joined) -> Facts:
         scenario=text(root["faults"].attrs["scenario"]),
         run_id=text(attrs["run_id"]),
         scores=tuple(map(_printable_score, scores_of(cycles))),
+        numbers=tuple(map(text, numbers_of(cycles))),
         epsilons={name: float(summary[name][()]) for name in EPSILONS if name in summary},
         healing={name: float(summary[name][()]) for name in HEALING if name in summary},
         config=printable(config),

@@ -360,7 +360,7 @@ def _column_of(score: StoredScore) -> str:
 
 def _episode_numbers(found: Sequence[Recovery], score: StoredScore) -> dict:
     hubs, scores = ([getattr(one, f"{what}_cycles") for one in found] for what in ("hub", "score"))
-    name, most = _column_of(score), 1.0 if score == ACCURACY else np.inf
+    name, most = _column_of(score), 1.0 if score.is_accuracy else np.inf
     return {
         "nodes_hit": statistics.mean([one.episode.nodes for one in found]),
         "hub_hits": statistics.mean([one.episode.hubs for one in found]),
@@ -399,7 +399,7 @@ def answer_table(cells_of_tasks: Mapping[str, Collection[verdicts.Cell]]) -> Tab
     frames = [verdicts.as_frame(task, own) for task, own in tasks if own]
     cells = {(task, cell.variant, cell.scenario): cell for task, own in tasks for cell in own}
     scores = {cell.score for cell in cells.values()} or {ACCURACY}
-    (score, *others), in_points = scores, scores == {ACCURACY}
+    (score, *others), in_points = scores, all(one.is_accuracy for one in scores)
 
     def cell_of(row: dict) -> verdicts.Cell:
         return cells[row["task"], row["variant"], row["scenario"]]

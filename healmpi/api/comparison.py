@@ -18,8 +18,9 @@ from healmpi_analysis.study.settings import Setting, settings_of, subject_of
 from healmpi_analysis.study.standings import Entry, Standings, standings_of
 
 from healmpi.results.caveats import CYCLES, SECONDS
+from healmpi.results.curves import RULE
 from healmpi.results.overview import Overview
-from healmpi.results.scores import AVERAGED, HONEST, leading_name
+from healmpi.results.scores import AVERAGED, HONEST, MEAN_MODEL, leading_name
 from healmpi.settings import UsageError
 
 if TYPE_CHECKING:
@@ -49,17 +50,20 @@ class Comparison:
 
     def __init__(self, runs: Sequence[Run], keys: Sequence[str] = ()):
         """keys: a name for each run. Runs with the same one are averaged, whatever their options."""
-        self._overviews = {run.record.path: run.overview for run in runs}
         self._names = {} if keys else {run.record.path: run.name for run in runs}
         every = records.harmonized([run.record for run in runs])
+        self._overviews = {
+            record.path: run.overview.judged_by(record.score)
+            for run, record in zip(runs, every, strict=True)
+        }
         if keys:
             every = _as_named(every, keys)
         subject = subject_of(every)
         tasks = groups.split_tasks(every)
         self._settings = [setting for task in tasks for setting in settings_of(task, subject)]
-        first = runs[0].overview
+        first = self._overviews[runs[0].record.path]
         is_scored = f"{first.score.name}_mean" in first.curve
-        curves = (run.overview.curve for run in runs)
+        curves = (overview.curve for overview in self._overviews.values())
         self._score = leading_name(first.score.name, *curves) if is_scored else ""
 
     def _valid_settings(self) -> list[Setting]:
@@ -88,12 +92,12 @@ class Comparison:
         for group in shown:
             self._check(group, x or "cycle", column)
         runs = [run for group in shown for run in group.runs]
-        score = runs[0].score
+        score, main = runs[0].score, runs[0].facts.scores[0]
         drawing = replace(curves.Curves.of_scores(settings), settings=settings, left_out=0)
         if x is not None:
             drawing = replace(drawing, x=curves.AXES[SECONDS if x == "seconds" else CYCLES])
-        if column != f"{AVERAGED}{score.name}_mean":
-            is_score = column.rpartition("_")[0].endswith(score.name)
+        if column not in (f"{AVERAGED}{score.name}_mean", f"{MEAN_MODEL}{main.name}_mean"):
+            is_score = column.rpartition("_")[0].endswith(main.name) and not column.startswith(RULE)
             drawing = replace(
                 drawing, y_label=_described(column), score=score if is_score else None
             )
@@ -234,6 +238,8 @@ def _described(column: str) -> str:
     name, _, statistic = column.removeprefix(HONEST).removeprefix(AVERAGED).rpartition("_")
     if statistic not in ("mean", "min", "max"):
         return column
+    if name.startswith(RULE):
+        return f"{name.removeprefix(RULE)},\n{statistic} of live nodes"
     models = "averaged" if column.removeprefix(HONEST).startswith(AVERAGED) else "held"
     nodes = "honest" if column.startswith(HONEST) else "live"
     return f"{name} of {models} models,\n{statistic} of {nodes} nodes"

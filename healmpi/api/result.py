@@ -21,6 +21,7 @@ from healmpi.api import call
 from healmpi.api.call import File
 from healmpi.api.inputs import Objects, flat
 from healmpi.results import ResultsError, baselines, final_models, overview, without_digests
+from healmpi.results.curves import RULE
 from healmpi.settings import UsageError, installing, plural
 
 if TYPE_CHECKING:
@@ -67,8 +68,8 @@ class Result:
         reasons: Why the run is not valid; empty if it is.
         notes: Remarks that do not affect the verdict, such as that the models end no better than
             a constant prediction.
-        score: The final main score, such as the accuracy: the mean over the last averaged models of
-            the honest nodes. NaN if nothing was scored, or no node is left.
+        score: The final value of `task.score`, such as the accuracy: the mean over the last averaged
+            models of the honest nodes. NaN if nothing was scored, or no node is left.
         figures: The figures of merit by name, such as `figures["cycles_to_0.90"]`.
         options: All options of the run by their full names, such as `options["run.nodes"]`.
         path: The results file; `None` if the run had no `out`.
@@ -127,12 +128,28 @@ class Result:
 
         The curve of `score` is `averaged_accuracy_mean` or, in a run with Byzantine nodes,
         `honest_averaged_accuracy_mean`. Columns without `averaged_` score the models that nodes
-        held; files before format 1.15 have no others.
+        held; files before format 1.15 have no others. Another `task.score` adds its columns, such as
+        `averaged_own_accuracy_mean` or `mean_model_accuracy_mean`.
+
+        Each number that the rule records adds `rule_NAME_mean`, `rule_NAME_min` and `rule_NAME_max`.
         """
         require("pandas", "Result.curve")
         import pandas
 
         return pandas.DataFrame(self._overview.curve).set_index("cycle")
+
+    @property
+    def numbers(self) -> pandas.DataFrame:
+        """What the rule has passed to `record_number`, as a DataFrame with a column for each name.
+
+        The index is `cycle` and `node`, for all cycles in which a node has recorded something.
+        """
+        require("pandas", "Result.numbers")
+        import pandas
+
+        with self._copy() if self._image else self._file() as path:
+            table = pandas.DataFrame(overview.rule_numbers(path)).set_index(["cycle", "node"])
+        return table.rename(columns=lambda name: name.removeprefix(RULE))
 
     def model(self, node: int | None = None) -> nn.Module:
         """Return a new module with the final weights, on the CPU and in eval mode.

@@ -16,7 +16,7 @@ from healmpi import settings
 from healmpi.job.process import FAULT, INVALID, USAGE, VALID, say
 from healmpi.results import baselines, info, overview, printable
 from healmpi.results.schema import HEADLINE_FIGURES, FigureOfMerit, ResultsError
-from healmpi.results.scores import ACCURACY, ACCURACY_TARGETS, all_goals
+from healmpi.results.scores import ACCURACY, ACCURACY_TARGETS, all_goals, meaning_of
 from healmpi.suites.run_suite import OPEN, Outcome, result_path, states
 from healmpi.suites.suite_file import Experiment, Suite
 
@@ -115,10 +115,11 @@ class Row(NamedTuple):
 
     - elsewhere: number of runs that other processes are running
     - figures: what `_shown` returns, each with its values in the runs that have it
-    - score: name of the main score
-    - goals: target values of the main score
+    - score: name of the leading score
+    - goals: its target values
     - timed: the runs end after a time, so that seconds are compared instead of cycles
     - of_runs: the name of each run that has results, with its figures
+    - prefix: that of the score, see results/scores.py
     """
 
     name: str
@@ -131,6 +132,7 @@ class Row(NamedTuple):
     goals: tuple[str, ...] = ACCURACY_TARGETS
     timed: bool = False
     of_runs: Sequence[tuple[str, dict[str, float]]] = ()
+    prefix: str = ""
 
 
 def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) -> list[Row]:
@@ -149,8 +151,8 @@ def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) ->
         figures: dict[str, list[float]] = {}
         invalid, of_runs = 0, []
         config = members[0].experiment.config
-        main = config.chosen.task.scores[0]
-        goals = all_goals(main, config.task.goals)
+        score, prefix = config.chosen.task.leading_score, config.chosen.task.score_prefix
+        goals = all_goals(score, config.task.goals)
         is_timed = bool(config.run.seconds)
         for one in members:
             # The other process may have completed it in the meantime.
@@ -172,7 +174,7 @@ def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) ->
             sum(one.elsewhere for one in members),
         )
         counts = len(members), invalid, failed, elsewhere
-        rows.append(Row(name, *counts, figures, main.name, goals, is_timed, of_runs))
+        rows.append(Row(name, *counts, figures, score.name, goals, is_timed, of_runs, prefix))
     return rows
 
 
@@ -214,7 +216,7 @@ COLUMNS = {
 """Column title for each figure of merit. These columns follow those of the goals."""
 
 
-def _legend(score: str, goals: Sequence[str], timed: bool) -> str:
+def _legend(score: str, prefix: str, goals: Sequence[str], timed: bool) -> str:
     """Explain the columns, in lines that fit a terminal."""
     values = ", ".join(goals[:-1]) + " and " * (len(goals) > 1) + "".join(goals[-1:])
     reached = f"an accuracy of {values}" if score == ACCURACY.name else f"{score} is {values}"
@@ -222,7 +224,7 @@ def _legend(score: str, goals: Sequence[str], timed: bool) -> str:
     medians = f"medians: {reached}models sent per cycle, final live nodes and hubs, seconds"
     return "\n".join(
         (
-            f"{score}: mean over the last averaged models of the honest nodes",
+            settings.wrapped(f"{score}: {meaning_of(prefix)}"),
             "sd: its standard deviation over the seeds",
             textwrap.fill(medians, settings.COLUMNS, break_on_hyphens=False),
         )
@@ -256,7 +258,7 @@ def _table(score: str, goals: Sequence[str], rows: Sequence[Row]) -> str:
         lines += (
             [row.name, f"   {text}{trouble}"] if alone else [f"{row.name:{longest}}{text}{trouble}"]
         )
-    lines.append(_legend(score, goals, rows[0].timed))
+    lines.append(_legend(score, rows[0].prefix, goals, rows[0].timed))
     if any("(" in cell for line in cells[1:] for cell in line):
         lines.append("in brackets: number of runs that reached the target")
     return "\n".join(lines)

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.algorithms.averaging import Average
-from healmpi.config.catalogue import CUSTOM, DIGEST, Chosen, name_of
+from healmpi.config.catalogue import AUTO, CUSTOM, DIGEST, Chosen, name_of
 from healmpi.config.data_owners import count_owners
 from healmpi.config.effects import needs
 from healmpi.config.effects.run import Run
@@ -161,6 +161,14 @@ class Config:
         evaluated = min(self.evaluation.nodes, nodes)
         evaluation = dataclasses.replace(self.evaluation, nodes=evaluated)
         return self._with(self.sections | {"run": run, "evaluation": evaluation}, None)
+
+    def with_default_score(self, score: str) -> Config:
+        """A copy with this `task.score` in place of 'auto'. It is not resolved.
+
+        Suites use it, so that all their runs are judged alike.
+        """
+        task = dataclasses.replace(self.task, score=score) if self.task.score == AUTO else self.task
+        return self._with(self.sections | {"task": task}, None)
 
     @property
     def learns(self) -> bool:

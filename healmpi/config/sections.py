@@ -143,6 +143,10 @@ class PartitionSection(Section):
     options: dict[str, Any] = option({}, "Options of the custom partition.")
 
 
+OWN_IF_ANY = "own"
+"""The value of `task.score` for the task's first score, on each node's own test samples if any."""
+
+
 @dataclass(frozen=True, slots=True)
 class TaskSection(Section):
     """What the models learn, and how they are scored."""
@@ -160,13 +164,16 @@ class TaskSection(Section):
     factory: str = option("", "'module:Class' of a custom task, see docs/models.md.")
     options: dict[str, Any] = option({}, "Options of the custom task.")
     score: str = option(
-        "",
-        "The main score: one of the task's, or 'auc' or 'macro_f1' for classification and "
-        "multi-label. Empty: the task's first.",
+        AUTO,
+        "The score by which the run is judged: one of the task's, or 'auc' or 'macro_f1' for "
+        "classification and multi-label. With `own_` before its name it is measured on each node's "
+        "own test samples, and with `mean_model_` on the mean of all models. Empty: the task's "
+        "first. 'own': that one with `own_`, if nodes have such samples. 'auto': 'own' if the run "
+        "or another one of its suite has `model.local`, otherwise empty.",
     )
     goals: tuple[float, ...] = option(
         (),
-        "Target values of the main score. The results record when each is reached. For accuracy, "
+        "Target values of `score`. The results record when each is reached. For accuracy, "
         "0.85, 0.90 and 0.95 are always included.",
         decides=RECORD,
     )

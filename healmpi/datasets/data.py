@@ -306,6 +306,13 @@ class Dataset:
         return self.train_y.ndim == 1 and self.train_y.dtype == np.int64
 
     @property
+    def has_own_tests(self) -> bool:
+        """Whether any owner of training samples has test samples too, on any rank."""
+        if self.census is not None:
+            return bool(self.census.test.any())
+        return self.test_owners is not None and bool((self.test_owners >= 0).any())
+
+    @property
     def has_characters(self) -> bool:
         """Whether the tokens of samples and targets are the characters in `labels`."""
         has_tokens = self.train_x.dtype == self.train_y.dtype == np.int64

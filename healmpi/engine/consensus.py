@@ -1,4 +1,4 @@
-"""The squared distance of each model from the mean of all, with the same bits on any ranks.
+"""The mean of all models and the squared distance of each from it, with the same bits on any ranks.
 
 Models stay on their ranks. They are added as fixed-point numbers, whose sum does not depend on the
 order, so every rank gets the same mean. Large models are added piece by piece, which needs no copy
@@ -39,21 +39,10 @@ def squared_distances(
     - models: those of the live nodes of this rank, float32 [size] each
     - checksums: id of an array -> its CRC-32, as far as it is known already
     """
-    # Clients of a hub often hold the same array.
-    unique = list({id(model): model for model in models}.values())
-    place_of = {id(model): place for place, model in enumerate(unique)}
-    places = np.array([place_of[id(model)] for model in models], np.int64)
-    copies = np.bincount(places, minlength=len(unique))
-
-    largest = np.max([0.0, *(max(one.max(), -one.min()) for _, one in _blocks(unique, size))])
-    # The bits of floats without a sign are in the order of their values, with NaN above infinity.
-    bits = transport.allreduce(int(np.abs(np.float64(largest)).view(np.int64)))
-    largest = np.int64(bits).view(np.float64)
-    count = int(transport.totals(np.array([len(models)], np.int64))[0])
-    if not count or not np.isfinite(largest):
+    unique, places, copies = _distinct(models)
+    count, scale = _count_and_scale(unique, len(models), size, transport)
+    if not scale:
         return np.full(len(models), np.nan)
-
-    scale = 2.0 ** min(LARGEST_SHIFT, 62 - count.bit_length() - math.frexp(largest)[1])
     if size > PIECE_FLOATS and _are_all_equal(unique, checksums or {}, transport):
         return np.full(len(models), _rounding_error(unique[0], scale) if unique else 0.0)
 
@@ -67,6 +56,54 @@ def squared_distances(
             apart = (block - mean).astype(np.float64)
             distances[rows] += np.square(apart, out=apart).sum(axis=1)
     return distances[places]
+
+
+def mean_model(models: Sequence[np.ndarray], size: int, transport: FaultBoundary) -> np.ndarray:
+    """Return the mean of the models of all ranks: float32 [size]. Called on all ranks together.
+
+    It is NaN if there are no models, or any is not finite.
+
+    - models: those of this rank, float32 [size] each
+    """
+    unique, _, copies = _distinct(models)
+    _, scale = _count_and_scale(unique, len(models), size, transport)
+    mean = np.full(size, np.nan, np.float32)
+    for start in range(0, size, PIECE_FLOATS) if scale else ():
+        length = min(PIECE_FLOATS, size - start)
+        pieces = [model[start : start + length] for model in unique]
+        local_sum = _fixed_point_sum(pieces, copies, length, scale)
+        # In real time a rank can die between two sums, so each has its own count.
+        total = transport.add_up(np.append(local_sum, len(models)))
+        mean[start : start + length] = total[:-1] / (max(1, total[-1]) * scale)
+    return mean
+
+
+def _distinct(models: Sequence[np.ndarray]) -> tuple[list[np.ndarray], np.ndarray, np.ndarray]:
+    """The different arrays, the place of each model among them, and how often each occurs.
+
+    Clients of a hub often hold the same array.
+    """
+    unique = list({id(model): model for model in models}.values())
+    place_of = {id(model): place for place, model in enumerate(unique)}
+    places = np.array([place_of[id(model)] for model in models], np.int64)
+    return unique, places, np.bincount(places, minlength=len(unique))
+
+
+def _count_and_scale(
+    unique: Sequence[np.ndarray], local_count: int, size: int, transport: FaultBoundary
+) -> tuple[int, float]:
+    """The number of models on all ranks, and the factor that makes them fixed-point numbers.
+
+    The factor is 0 if there are no models, or any is not finite. Called on all ranks together.
+    """
+    largest = np.max([0.0, *(max(one.max(), -one.min()) for _, one in _blocks(unique, size))])
+    # The bits of floats without a sign are in the order of their values, with NaN above infinity.
+    bits = transport.allreduce(int(np.abs(np.float64(largest)).view(np.int64)))
+    largest = np.int64(bits).view(np.float64)
+    count = int(transport.totals(np.array([local_count], np.int64))[0])
+    if not count or not np.isfinite(largest):
+        return count, 0.0
+    return count, 2.0 ** min(LARGEST_SHIFT, 62 - count.bit_length() - math.frexp(largest)[1])
 
 
 def _fixed_point_sum(

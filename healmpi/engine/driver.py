@@ -128,6 +128,9 @@ class Driver(ABC):
             node.training = True
             if self._is_private:
                 self._recorder.begins_training(node.id)
+            if node.rule is not None and node.rule.recorded_numbers:
+                step_gradient = node.rule.begin_numbers_of_training(action.step_gradient)
+                action = action._replace(step_gradient=step_gradient)
             incarnation = self._population.incarnation[node.id]
             self._ask_for_training(TrainJob(node.id, incarnation, node.cycle, *action), tick)
         else:

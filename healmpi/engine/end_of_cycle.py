@@ -21,6 +21,7 @@ from healmpi.config.sections import LOCKSTEP
 from healmpi.engine import goal, spending
 from healmpi.engine.audit import Recomputed
 from healmpi.engine.cohesion import Cohesion
+from healmpi.engine.consensus import mean_model
 from healmpi.engine.driver import Context
 from healmpi.engine.recorder import (
     EVALUATION,
@@ -34,6 +35,7 @@ from healmpi.engine.scoring import Scorer
 from healmpi.faults import plan
 from healmpi.learning.learners.learner import Evaluation
 from healmpi.learning.poisoning import BACKDOOR, backdoor_success
+from healmpi.learning.task import MEAN_MODEL
 from healmpi.node import Node
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -126,6 +128,7 @@ class EndOfCycle(ABC):
         self.tail_s = 0.0
         self._evaluation_s = self._wall_s = 0.0  # of all cycles so far
         self._scorer, self._backdoor_scorer = self._scorers()
+        self._scores_mean_model = config.chosen.task.score_prefix == MEAN_MODEL
         # Id of an array that a node held at the last evaluation -> its CRC-32.
         self._checksums: dict[int, int] = {}
         self._labels_of: dict[int, np.ndarray] = {}
@@ -226,27 +229,61 @@ class EndOfCycle(ABC):
                 found[node.id] = held, held if average is model else whole(node.id, average)
         return found
 
-    def _share(self, of_cycles: Sequence[Models]) -> None:
-        """Score the models that other ranks hold too. Called on all ranks together."""
+    def _honest_averaged_models(self) -> list[np.ndarray]:
+        """The models that this rank adds to the mean model; none unless that is scored."""
+        if not self._scores_mean_model:
+            return []
+        lineages, byzantine = self._population.lineages, set(self._transport.attackers.nodes)
+        return [
+            lineages[node.id].averaged_model(node.model, node.updated_in)
+            for node in self._population.standing()
+            if node.model is not None and node.id not in byzantine
+        ]
+
+    def _mean_model(self, models: Sequence[np.ndarray]) -> np.ndarray | None:
+        """The mean of the `_honest_averaged_models` of all ranks; None unless it is scored.
+
+        Called on all ranks together.
+        """
+        if self._learner is None or not self._scores_mean_model:
+            return None
+        return mean_model(models, self._learner.size, self._transport)
+
+    def _share(self, of_cycles: Sequence[Models], means: Sequence[np.ndarray | None]) -> None:
+        """Score the models that other ranks hold too. Called on all ranks together.
+
+        means: the `_mean_model` of each cycle
+        """
         pairs = [pair for both in of_cycles for pair in both.values()]
         if self._scorer is not None:
-            self._scorer.share(itertools.chain(*pairs), self._transport, self._guard)
+            of_cycle = zip(of_cycles, means, strict=True)
+            needed = [mean for both, mean in of_cycle if both and mean is not None]
+            self._scorer.share(itertools.chain(*pairs, needed), self._transport, self._guard)
         if self._backdoor_scorer is not None:
             self._backdoor_scorer.share((held for held, _ in pairs), self._transport, self._guard)
 
-    def _evaluate_models(self, both: Models, evaluations: Evaluations) -> None:
-        """Evaluate these models, after `_share`. evaluations: receives the results."""
+    def _evaluate_models(
+        self, both: Models, mean: np.ndarray | None, evaluations: Evaluations
+    ) -> None:
+        """Evaluate these models and the `_mean_model`, after `_share`.
+
+        evaluations: receives the results
+        """
         assert self._learner is not None
         if not both:
             return
         if self._scorer is None:
-            self._evaluate_at_home(both, evaluations)
+            self._evaluate_at_home(both, mean, evaluations)
             return
         indices = [*map(self._recorder.index, both)]
         models = {node: held for node, (held, _) in both.items()}
         found = self._scorer.score([*itertools.chain(*both.values())])
         evaluations.add_averaged(indices, found[1::2])
-        self._add_held(models, found[::2], evaluations)
+        own = self._own_scores(models, found[::2])
+        self._add_held(models, found[::2], own, evaluations)
+        evaluations.averaged_own_score[indices] = self._averaged_own_scores(both, found[1::2], own)
+        if mean is not None:
+            evaluations.mean_model_score[indices] = self._scorer.score([mean])[0].main
         if self._backdoor_scorer is not None:
             evaluations.backdoor_success[indices] = [
                 backdoor_success(one.hits, self._learner.tested)
@@ -257,7 +294,9 @@ class EndOfCycle(ABC):
         for scorer in filter(None, (self._scorer, self._backdoor_scorer)):
             scorer.finish()
 
-    def _evaluate_at_home(self, both: Models, evaluations: Evaluations) -> None:
+    def _evaluate_at_home(
+        self, both: Models, mean: np.ndarray | None, evaluations: Evaluations
+    ) -> None:
         """Evaluate the models of each node on its own test samples, since there are no others."""
         learner = self._learner
         assert learner is not None
@@ -268,25 +307,51 @@ class EndOfCycle(ABC):
                 continue
             index = [self._recorder.index(node)]
             evaluations.add_averaged(index, [averaged])
+            evaluations.averaged_own_score[index] = averaged.main
+            if mean is not None:
+                evaluations.mean_model_score[index] = learner.evaluate_own(node, mean)
             found = found._replace(scores=(*found.scores, *found.scores[:1]))
             crc = zlib.crc32(learner.completed(held).data)
             evaluations.add(index, [found], np.array([found.accuracy]), [crc])
 
-    def _add_held(
-        self, models: dict[int, np.ndarray], found: list[Evaluation], evaluations: Evaluations
-    ) -> None:
-        """Store the results of the models that nodes hold, with their scores on their own data."""
+    def _own_scores(self, models: dict[int, np.ndarray], found: Sequence[Evaluation]) -> np.ndarray:
+        """The main score of each node's model on its own data: float64 [models]; NaN: it has none.
+
+        found: the results of the models on the common test set
+        """
         learner = self._learner
-        if learner is None or not models:
-            return
+        assert learner is not None
+        if learner.own_tests is not None:
+            return np.array([learner.evaluate_own(node, model) for node, model in models.items()])
         hits, labels = np.array([one.hits for one in found]), np.array([*map(self._labels, models)])
-        own = own_accuracy(hits, learner.tested, labels)
-        for row, (node, model) in enumerate(models.items()):
-            measured = learner.evaluate_own(node, model)
-            if measured is not None and found[row].scores:
-                found[row] = found[row]._replace(scores=(*found[row].scores, measured))
-            elif measured is not None:
-                own[row] = measured
+        return own_accuracy(hits, learner.tested, labels)
+
+    def _averaged_own_scores(
+        self, both: Models, found: Sequence[Evaluation], of_held: np.ndarray
+    ) -> np.ndarray:
+        """The `_own_scores` of the last averaged models. of_held: those of the held models."""
+        others = {node: average for node, (held, average) in both.items() if average is not held}
+        rows = [row for row, node in enumerate(both) if node in others]
+        scores = of_held.copy()
+        if rows:
+            scores[rows] = self._own_scores(others, [found[row] for row in rows])
+        return scores
+
+    def _add_held(
+        self,
+        models: dict[int, np.ndarray],
+        found: list[Evaluation],
+        own: np.ndarray,
+        evaluations: Evaluations,
+    ) -> None:
+        """Store the results of the models that nodes hold. own: their `_own_scores`."""
+        learner = self._learner
+        assert learner is not None
+        if found[0].scores and learner.own_tests is not None:
+            # Other tasks than classification have the own score as the last of their scores.
+            pairs = zip(found, own.tolist(), strict=True)
+            found = [one._replace(scores=(*one.scores, score)) for one, score in pairs]
+            own = np.full(len(own), np.nan)
         # Clients of a hub often hold the same array.
         unique = {id(model): model for model in models.values()}
         crc = {}
@@ -359,6 +424,8 @@ class EndOfCycle(ABC):
         alive = [node.id not in isolated for node in nodes]
         present = population.ids.present
         recorder.measures |= spending.columns(self._context)
+        if names := self._config.chosen.rule.recorded_numbers:
+            recorder.measures["rule_numbers"] = _numbers_of(nodes, names)
         recorder.pass_on(
             self._sink,
             ticks,
@@ -392,6 +459,15 @@ class EndOfCycle(ABC):
         return every > 0 and (
             cycle == first if self._config.chosen.topology.static else cycle % every == 0
         )
+
+
+def _numbers_of(nodes: Sequence[Node], names: Sequence[str]) -> np.ndarray:
+    """Take what the rules of nodes have recorded in this cycle: float64 [nodes, names]."""
+    table = np.full((len(nodes), len(names)), np.nan)
+    for row, node in zip(table, nodes, strict=True):
+        numbers = {} if node.rule is None else node.rule.take_numbers()
+        row[:] = [numbers.get(name, np.nan) for name in names]
+    return table
 
 
 def own_accuracy(hits: np.ndarray, tested: np.ndarray, labels: np.ndarray) -> np.ndarray:

@@ -16,7 +16,8 @@ def hardest_goal(config: Config) -> float:
 
 def is_reached(config: Config, evaluations: Evaluations, transport: Transport) -> bool:
     """Whether the averaged models have reached the hardest goal. Called on all ranks together."""
-    local_values = evaluations.averaged_main[~np.isnan(evaluations.main)]
+    leading = evaluations.leading(config.chosen.task.score_prefix)
+    local_values = leading[~np.isnan(leading)]
     # A sum of the ranks' sums would be rounded differently for each number of ranks.
     values = np.sort(np.concatenate(transport.allgather(local_values.tolist())))
     if not values.size:

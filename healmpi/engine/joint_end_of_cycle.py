@@ -51,8 +51,9 @@ class JointEndOfCycle(EndOfCycle):
     def _measure(self, cycle: int, evaluates: bool) -> None:
         if evaluates:
             models = self._guard.value(lambda: self._models(cycle), Models())
-            self._share([models])
-            self._guard(lambda: self._evaluate_models(models, self._recorder.evaluations))
+            mean = self._mean_model(self._honest_averaged_models())
+            self._share([models], [mean])
+            self._guard(lambda: self._evaluate_models(models, mean, self._recorder.evaluations))
             self._finish_evaluation()
         self._compare_nodes(evaluates)
         self._guard(self._cohesion.note)
@@ -94,9 +95,9 @@ class JointEndOfCycle(EndOfCycle):
         hubs = self._guard.value(lambda: sum(node.is_hub for node in standing), 0)
         evaluations = self._recorder.evaluations
         is_scored = ~np.isnan(evaluations.main)
-        is_honest = is_scored & ~self._is_byzantine()
+        leading = evaluations.leading(self._config.chosen.task.score_prefix)
         scored = (
-            evaluations.averaged_main[is_honest],
+            leading[~np.isnan(leading) & ~self._is_byzantine()],
             evaluations.main[is_scored],
             evaluations.averaged_main[is_scored],
         )

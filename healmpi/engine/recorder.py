@@ -19,6 +19,7 @@ import numpy as np
 
 from healmpi.faults.boundary import Traffic
 from healmpi.learning.learners.learner import Evaluation, TrainResult
+from healmpi.learning.task import MEAN_MODEL, OWN
 from healmpi.messages import GROUP_REDUCTION, HEADER_BYTES, Kind
 from healmpi.node import GroupReport
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
@@ -114,6 +115,7 @@ class Evaluations:
         self.scores = np.full((count, scores), np.nan, np.float32)
         self.averaged_accuracy, self.averaged_loss = self.accuracy.copy(), self.loss.copy()
         self.averaged_scores = self.scores.copy()
+        self.averaged_own_score, self.mean_model_score = self.loss.copy(), self.loss.copy()
 
     def add_averaged(self, indices: list[int], found: Sequence[Evaluation]) -> None:
         """Store the results on the common test set for the last averaged models of nodes."""
@@ -147,6 +149,11 @@ class Evaluations:
     def averaged_main(self) -> np.ndarray:
         """Like `main`, for the last averaged model of each node."""
         return self.averaged_scores[:, 0] if self.scores.shape[1] else self.averaged_accuracy
+
+    def leading(self, prefix: str) -> np.ndarray:
+        """Like `averaged_main`, in the form of `Task.score_prefix`."""
+        others = {OWN: self.averaged_own_score, MEAN_MODEL: self.mean_model_score}
+        return others.get(prefix, self.averaged_main)
 
 
 class Recorder:
@@ -299,6 +306,8 @@ class Recorder:
             averaged_accuracy=self.evaluations.averaged_accuracy,
             averaged_loss=self.evaluations.averaged_loss,
             averaged_scores=self.evaluations.averaged_scores,
+            averaged_own_score=self.evaluations.averaged_own_score,
+            mean_model_score=self.evaluations.mean_model_score,
             **self.measures,
             train_loss=self.train_loss,
             trained=self.trained,

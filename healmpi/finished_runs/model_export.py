@@ -54,7 +54,7 @@ def export(
     if not unread:
         (found,) = learner.evaluate([model.vector])
         name = learner.task.scores[0].name
-        score = found.scores[0] if found.scores else found.accuracy
+        score = found.main
         if model.identity.config["privacy"]["unit"] == NONE:  # it has no noise
             facts[name] = score
         part = "validation" if config.data.validation_fraction else "test"

@@ -22,6 +22,12 @@ if TYPE_CHECKING:
 
 LONGEST_SCORE_NAME = 32
 
+OWN, MEAN_MODEL = "own_", "mean_model_"
+"""Prefixes of a score on each node's own test samples, and of a score of the mean of all models.
+
+They must match those in results/scores.py.
+"""
+
 
 class Score(NamedTuple):
     """A score of a model on the test set.
@@ -40,6 +46,10 @@ class Score(NamedTuple):
         """The score of a model whose outputs are NaN."""
         return -math.inf if self.higher_is_better else math.inf
 
+    def with_prefix(self, prefix: str) -> Score:
+        """The same score under its name with OWN, MEAN_MODEL or no prefix."""
+        return self._replace(name=(prefix + self.name)[:LONGEST_SCORE_NAME])
+
 
 class Task:
     """Base class of tasks that `task.name` or `task.factory` can name.
@@ -51,6 +61,7 @@ class Task:
       files are read accordingly. '': whatever another data set has
     - scores: the scores, the main one first; tables, figures and comparisons use the main one
     - further_scores: those that are computed only if `task.score` names one
+    - score_prefix: OWN or MEAN_MODEL if `task.score` has chosen that form of the main score
     - factory: the value of `task.factory` for a custom task; else ''
 
     A custom task defines `scores`, `loss` and `measure`. It need not handle the padding of texts:
@@ -66,17 +77,31 @@ class Task:
 
     settings: Any
     factory: str = ""
+    score_prefix: str = ""
 
     def __init__(self, settings: Any):
         self.settings = settings
 
     def lead_with(self, name: str) -> None:
-        """Make this score the main one, as `task.score` asks. Raises UsageError."""
-        known = {score.name: score for score in (*self.further_scores, *self.scores)}
+        """Judge the run by this score, as `task.score` asks. Raises UsageError."""
+        scores = {score.name: score for score in (*self.further_scores, *self.scores)}
+        known = {
+            score.with_prefix(prefix).name: (score, prefix)
+            for prefix in (MEAN_MODEL, OWN, "")  # the task's own names take precedence
+            for score in scores.values()
+        }
         if name not in known:
-            raise UsageError("task.score", name, f"expected one of {', '.join(map(repr, known))}")
-        if name != self.scores[0].name:
-            self.scores = (known[name], *(score for score in self.scores if score.name != name))
+            names = ", ".join(map(repr, scores))
+            allowed = f"expected one of {names}, or one of these after {OWN!r} or {MEAN_MODEL!r}"
+            raise UsageError("task.score", name, allowed)
+        main, self.score_prefix = known[name]
+        if main.name != self.scores[0].name:
+            self.scores = (main, *(score for score in self.scores if score.name != main.name))
+
+    @property
+    def leading_score(self) -> Score:
+        """The score by which the run is judged: the main one, in the form that was chosen."""
+        return self.scores[0].with_prefix(self.score_prefix)
 
     def prepare(self, data: Dataset) -> None:
         """Look at the data before the run. Raises UsageError if they do not fit the task."""

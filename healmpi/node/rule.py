@@ -14,10 +14,10 @@ from healmpi.node.events import (
     Trained,
 )
 from healmpi.node.lineage import Lineage
+from healmpi.node.numbers import NumberRecorder
 from healmpi.node.overlay import Overlay
 from healmpi.node.pace import LOCKSTEP, NEVER, Pace
 from healmpi.settings import Misuse, NoSettings, Section
-from healmpi.state import Stateful
 
 PEERS, HUBS, SLICES, TREES, ALONE = "peers", "hubs", "slices", "trees", "alone"
 """What a rule needs from a topology.
@@ -81,7 +81,7 @@ class Setup(NamedTuple):
     steps: int = 0
 
 
-class Rule(Stateful):
+class Rule(NumberRecorder):
     """The learning round of one node: when it trains, and which models it averages.
 
     Class attributes:
@@ -91,6 +91,7 @@ class Rule(Stateful):
     - needs: what it needs from a topology
     - learns: False if nothing is learnt
     - kinds: kinds of all messages that it sends
+    - recorded_numbers: names of the numbers that it passes to `record_number`
     - message_vectors: names of the vectors in a message, each as long as the model, which is first
     - most_receivers: number of peers to which a node sends its model in a round; 0: its `fanout`,
       or its whole view. In a run of `run.cycles`, the default period allows for them
@@ -345,6 +346,7 @@ class Rule(Stateful):
         """Record the end of a training, and call `trained`. Only the host calls this."""
         if self._lineage is not None:
             self._lineage.trained(self.model, self.updated_in, event.tick, event.steps)
+        self.end_numbers_of_training()
         return self.trained(event)
 
     def record_shared(self, tick: int) -> None:

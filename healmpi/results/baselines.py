@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from healmpi.results.scores import leading_name
+from healmpi.results.scores import AVERAGED, MEAN_MODEL, OWN, leading_name
 
 MAJORITY = "majority_accuracy"
 """The name of a fact in `provenance`, and of a figure of merit."""
@@ -26,8 +26,11 @@ def matched_baseline(figures: Mapping[str, float]) -> str:
 
 
 def _final(figures: Mapping[str, float], score: str) -> float:
-    """NaN if the run lacks that score."""
-    return figures.get(leading_name(score, figures), float("nan"))
+    """NaN if the run lacks that score, or is judged by own scores, whose baselines are others."""
+    if f"{AVERAGED}{OWN}{score}_mean" in figures:
+        return float("nan")
+    of_nodes = figures.get(leading_name(score, figures), float("nan"))
+    return figures.get(f"{MEAN_MODEL}{score}_mean", of_nodes)
 
 
 def notes(figures: Mapping[str, float]) -> list[str]:

@@ -6,19 +6,25 @@ A *block* holds some cycles of tables of /cycles, by name. Sets of nodes are boo
 """
 
 import functools
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 
 from . import printable
 from .schema import STEPS
-from .scores import AVERAGED, StoredScore
+from .scores import AVERAGED, MEAN_MODEL, OWN, StoredScore
 
 Block = Mapping[str, np.ndarray]
 
 SCORE_TABLES = ("accuracy", "scores", "averaged_accuracy", "averaged_scores")
 """What `scores_in` needs in a block."""
+
+ALL_SCORE_TABLES = (*SCORE_TABLES, "own_accuracy", "averaged_own_score", "mean_model_score")
+"""What `scored_with` needs in a block."""
+
+RULE = "rule_"
+"""Name prefix of the numbers that a rule has recorded, among the other columns of a curve."""
 
 
 def block_of(cycles: Mapping[str, Any], names: Iterable[str], rows: Any) -> Block:
@@ -86,6 +92,22 @@ def _tables_of_scores(block: Block, models: str) -> list[np.ndarray]:
     return list(np.moveaxis(scores, 2, 0)) if scores.shape[2] else [block[f"{models}accuracy"]]
 
 
+def scored_with(block: Block, scores: Sequence[StoredScore], prefix: str) -> Block:
+    """The block as if the main score in the form of `prefix` were the only score of the task.
+
+    - scores: those of the run, see `scores.scores_of`
+    - prefix: one of `scores.PREFIXES`; without one, the block stays as it is
+    """
+    if not prefix:
+        return block
+    if prefix == MEAN_MODEL:
+        held = averaged = block["mean_model_score"]
+    else:
+        own, averaged = scores[0].with_prefix(OWN), block["averaged_own_score"]
+        held = block["scores"][:, :, scores.index(own)] if own in scores else block["own_accuracy"]
+    return {**block, "scores": held[:, :, None], "averaged_scores": averaged[:, :, None]}
+
+
 def fair_score(block: Block, nodes: np.ndarray) -> OverNodes:
     """The main score of the last averaged models, or of the held ones where only they have one.
 
@@ -93,6 +115,14 @@ def fair_score(block: Block, nodes: np.ndarray) -> OverNodes:
     """
     held, averaged = (_tables_of_scores(block, models)[0] for models in ("", AVERAGED))
     return measured(np.where(np.isnan(averaged), held, averaged), nodes)
+
+
+def rule_numbers(block: Block, names: Sequence[str], nodes: np.ndarray) -> dict[str, OverNodes]:
+    """Each number of the rule, by its name after RULE, over those of the nodes that recorded it."""
+    return {
+        RULE + name: measured(block["rule_numbers"][:, :, place], nodes)
+        for place, name in enumerate(names)
+    }
 
 
 def live_and_hubs(block: Block) -> tuple[np.ndarray, np.ndarray]:

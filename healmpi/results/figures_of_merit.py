@@ -4,8 +4,8 @@ import numpy as np
 
 from healmpi.faults.kinds import RESTART
 from healmpi.results import baselines, curves, headline, healing
-from healmpi.results.schema import GROUP_OUTCOMES, PHASES, ROBUST, FigureOfMerit, figures_of
-from healmpi.results.scores import AVERAGED, HONEST, goals_of, scores_of
+from healmpi.results.schema import GROUP_OUTCOMES, PHASES, ROBUST, FigureOfMerit, figures_in
+from healmpi.results.scores import AVERAGED, HONEST, MEAN_MODEL, goals_of, scores_of
 from healmpi.results.survey import Survey, of_each_rank
 from healmpi.results.upgrade import Upgraded
 
@@ -14,6 +14,7 @@ def compute(file: Upgraded, survey: Survey, of_privacy: dict[str, float]) -> lis
     """All figures of merit that the run has, in their order."""
     values = (
         _final_scores(file, survey)
+        | _leading_score(file, survey)
         | _goals(file, survey)
         | of_privacy
         | {name: survey.totals[name] for name in ROBUST if survey.totals[name]}
@@ -37,7 +38,7 @@ def compute(file: Upgraded, survey: Survey, of_privacy: dict[str, float]) -> lis
         values |= _honest_scores(file, survey) | _honest_hubs(file, survey)
     return [
         FigureOfMerit(name, float(values[name]), one.unit)
-        for name, one in figures_of(scores_of(file["cycles"]), goals_of(file)).items()
+        for name, one in figures_in(file).items()
         if name in values
     ]
 
@@ -84,11 +85,28 @@ def _final_scores(file: Upgraded, survey: Survey) -> dict[str, float]:
     return {name: value[0] for name, value in found.items()}
 
 
+def _leading_score(file: Upgraded, survey: Survey) -> dict[str, float]:
+    """Its last measured value, if it is not the main score itself."""
+    if not survey.prefix or not any(survey.curve["live"][-1:]):
+        return {}
+    name = f"{scores_of(file['cycles'])[0].with_prefix(survey.prefix).name}_mean"
+    if survey.prefix == MEAN_MODEL:
+        curve_of = {name: "honest_leading"}
+    else:
+        curve_of = {AVERAGED + name: "leading"}
+        curve_of |= {HONEST + AVERAGED + name: "honest_leading"} if survey.attacks else {}
+    found = {}
+    for figure, curve in curve_of.items():
+        if measured := [value for value in survey.curve[curve] if not np.isnan(value)]:
+            found[figure] = measured[-1]
+    return found
+
+
 def _goals(file: Upgraded, survey: Survey) -> dict[str, float]:
     """When each goal was reached."""
     main, found = scores_of(file["cycles"])[0], {}
     for goal in goals_of(file):
-        rows = np.flatnonzero(main.reached(np.array(survey.curve["fair_score"]), float(goal)))
+        rows = np.flatnonzero(main.reached(np.array(survey.curve["leading"]), float(goal)))
         if rows.size:
             found[f"cycles_to_{goal}"] = survey.cycles[rows[0]]
             found[f"seconds_to_{goal}"] = survey.times[rows[0]]

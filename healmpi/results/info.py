@@ -4,6 +4,7 @@ The verdict and the figures of merit are read from the file; `verdict.conclude` 
 """
 
 import dataclasses
+import functools
 import json
 import stat
 from collections import Counter
@@ -22,8 +23,8 @@ from healmpi.results import curves, healing, peer_log, printable, reader
 from healmpi.results.caveats import as_it_ran
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import attribute_of, damage_of
-from healmpi.results.schema import GROUP_OUTCOMES, FigureOfMerit, ResultsError, figures_of
-from healmpi.results.scores import TESTED_ON, goals_of, scores_of
+from healmpi.results.schema import GROUP_OUTCOMES, FigureOfMerit, ResultsError, figures_in
+from healmpi.results.scores import TESTED_ON, leading_score_of, prefix_of, scores_of
 from healmpi.results.upgrade import Upgraded
 from healmpi.settings import UsageError, plural, wrapped
 
@@ -144,7 +145,7 @@ def _stored_figures(file: Upgraded) -> list[FigureOfMerit]:
     group = file["summary"]
     return [
         FigureOfMerit(name, float(group[name][()]), str(attribute_of(group[name], b"unit")))
-        for name in figures_of(scores_of(file["cycles"]), goals_of(file))
+        for name in figures_in(file)
         if name in group
     ]
 
@@ -348,21 +349,22 @@ def _score_lines(file: Upgraded) -> list[str]:
     """
     group = file["cycles"]
     attacks = curves.Attacks(file["faults"], int(file.attrs["nodes"]))
-    evaluated = np.concatenate([_score(group, rows, attacks).count for rows in row_blocks(group)])
+    score_in = functools.partial(_score, group, prefix_of(file), attacks)
+    evaluated = np.concatenate([score_in(rows).count for rows in row_blocks(group)])
     rows = np.flatnonzero(evaluated) if evaluated.any() else np.arange(len(evaluated))
     shown = np.unique(
         rows[np.linspace(0, len(rows) - 1, min(SHOWN_CYCLES, len(rows))).round().astype(int)]
     )
     cycles, times = group["cycle"][:], group["time_s"][:]
     simulated = bool(shown.size and np.isfinite(times[shown]).all())
-    name = scores_of(group)[0].name
+    name = leading_score_of(file).name
     width = max(10, len(name) + 2)
     middle = f"{name:>{width}}{'spread':>9}" if evaluated.any() else ""
     seconds = f"{'seconds':>10}" if simulated else ""
     lines = [f"  {'cycle':>8}{seconds}{middle}{'live':>8}{'hubs*':>7}"]
     for row in shown:
         one = slice(row, row + 1)
-        main = _score(group, one, attacks)
+        main = score_in(one)
         live, hubs = curves.live_and_hubs(curves.block_of(group, ("alive", "is_hub"), one))
         middle = f"{main.mean[0]:>{width}.4f}{main.std[0]:>9.4f}" if evaluated[row] else ""
         seconds = f"{times[row]:>10.2f}" if simulated else ""
@@ -371,8 +373,9 @@ def _score_lines(file: Upgraded) -> list[str]:
     return ["", *lines, "  * nodes that consider themselves hubs", *clock]
 
 
-def _score(group: Any, rows: slice, attacks: curves.Attacks) -> curves.OverNodes:
-    block = curves.block_of(group, (*curves.SCORE_TABLES, "alive", "cycle"), rows)
+def _score(group: Any, prefix: str, attacks: curves.Attacks, rows: slice) -> curves.OverNodes:
+    block = curves.block_of(group, (*curves.ALL_SCORE_TABLES, "alive", "cycle"), rows)
+    block = curves.scored_with(block, scores_of(group), prefix)
     return curves.fair_score(block, attacks.honest(block["alive"], block["cycle"]))
 
 

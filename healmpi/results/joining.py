@@ -150,6 +150,7 @@ def _cycles(run: Run) -> Joined:
         "phase": PHASES,
         "label": np.arange(first.lengths["label"]),
         "score": scores,
+        "number": attrs["numbers"],
         "score_unit": attrs["score_units"],
         "higher_is_better": np.array([one in attrs["scores_to_maximize"] for one in scores]),
         "carries_model": np.array([one in attrs["kinds_carrying_models"] for one in kinds]),

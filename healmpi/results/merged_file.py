@@ -34,10 +34,10 @@ from healmpi.results.schema import (
     TABLES,
     Column,
     fact_column,
-    figures_of,
+    figures_in,
     fixed,
 )
-from healmpi.results.scores import OWN_SAMPLES, TESTED_ON, goals_of, scores_of
+from healmpi.results.scores import OWN_SAMPLES, TESTED_ON, scores_of
 from healmpi.results.upgrade import Upgraded
 from healmpi.results.writer import (
     BLOCK_BYTES,
@@ -296,7 +296,7 @@ def _write_summary(group: Group, root: NewGroup) -> None:
     if found.notes:
         group.stored.set({"notes": reason_array(found.notes)})
     file = Upgraded(root)
-    declared = figures_of(scores_of(file["cycles"]), goals_of(file))
+    declared = figures_in(file)
     for figure in found.figures:
         group.put(declared[figure.name], np.array(figure.value))
 

@@ -64,6 +64,8 @@ class PartFile:
             attrs.setdefault("run_id", "")
         if minor < SINCE["cycles/scores"]:
             attrs |= dict.fromkeys(("scores", "score_units", "scores_to_maximize"), ())
+        if minor < SINCE["cycles/rule_numbers"]:
+            attrs["numbers"] = ()
         if minor < SINCE["cycles/carries_model"]:
             width = self._width("cycles/messages_out")
             unnamed = (f"kind_{number}" for number in range(len(EARLIER_KINDS), width))
@@ -94,6 +96,7 @@ class PartFile:
             "kind": len(attrs["kinds"]),
             "phase": len(PHASES),
             "score": len(attrs["scores"]),
+            "number": len(attrs["numbers"]),
             "slot": attrs["view_size"],
             "label": self._width("partition/label_counts"),
         }

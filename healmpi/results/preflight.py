@@ -131,7 +131,7 @@ def estimate_bytes(
 
 def node_bytes(kinds: int) -> int:
     """Bytes that are recorded per node and cycle, excluding the view."""
-    widths = {"phase": len(PHASES), "kind": kinds}
+    widths = {"phase": len(PHASES), "kind": kinds, "number": 0}
     return sum(
         np.dtype(column.dtype).itemsize * widths.get(column.dims[-1], 1) for column in CYCLE_COLUMNS
     )

@@ -27,11 +27,13 @@ class Layout(NamedTuple):
     - nodes: its nodes
     - kinds: names of the message kinds; kinds that the old parts lack count 0
     - tested: number of test samples of each class, int [classes]
+    - numbers: names of the numbers that the rule records; an edited rule can have others
     """
 
     nodes: Sequence[int]
     kinds: Sequence[str]
     tested: np.ndarray
+    numbers: Sequence[str] = ()
 
 
 def copy_rows(parts: Sequence[Part], writer: PartWriter, layout: Layout) -> None:
@@ -91,6 +93,8 @@ def _block(part: Part, rows: slice, layout: Layout) -> _Block:
             values = file[f"cycles/{one.name}"][rows, mine]
             if "kind" in one.dims:
                 values = _by_kind(values, part.attrs["kinds"], layout.kinds)
+            elif "number" in one.dims:
+                values = _by_number(values, part.attrs["numbers"], layout.numbers)
             of_nodes[one.name] = values
         of_all = {name: file[f"cycles/{name}"][rows] for name in ("cycle", *OF_ALL)}
         hits = np.zeros((count, len(layout.tested)), np.int64)
@@ -112,6 +116,15 @@ def _by_kind(values: np.ndarray, before: Sequence[str], kinds: Sequence[str]) ->
     for place, name in enumerate(before):
         if name in kinds or values[:, :, place].any():
             found[:, :, kinds.index(name)] = values[:, :, place]
+    return found
+
+
+def _by_number(values: np.ndarray, before: Sequence[str], names: Sequence[str]) -> np.ndarray:
+    """A rule's numbers [cycles, nodes, names] with other names; NaN for those that are new."""
+    found = np.full((*values.shape[:2], len(names)), np.nan)
+    for place, name in enumerate(names):
+        if name in before:
+            found[:, :, place] = values[:, :, before.index(name)]
     return found
 
 

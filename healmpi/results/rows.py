@@ -61,6 +61,8 @@ class CycleRows:
     averaged_accuracy: np.ndarray | None = None
     averaged_loss: np.ndarray | None = None
     averaged_scores: np.ndarray | None = None
+    averaged_own_score: np.ndarray | None = None
+    mean_model_score: np.ndarray | None = None
     averaged_s: np.ndarray | None = None
     consensus_distance: np.ndarray | None = None
     link_bytes: np.ndarray | None = None
@@ -73,6 +75,7 @@ class CycleRows:
     global_share: np.ndarray | None = None
     hubs_hash: np.ndarray | None = None
     piece: np.ndarray | None = None
+    rule_numbers: np.ndarray | None = None
 
     def column(self, name: str) -> np.ndarray:
         """The data for a table of the group `cycles`."""
@@ -80,7 +83,8 @@ class CycleRows:
         if found is not None:
             return np.asarray(found)
         declared, scores = _DECLARED[name], 0 if self.scores is None else self.scores.shape[1]
-        shape = (len(self.alive), scores) if "score" in declared.dims else len(self.alive)
+        widths = {"node": len(self.alive), "score": scores, "number": 0}
+        shape = [widths[dim] for dim in declared.dims[1:]]
         return np.full(shape, declared.missing)
 
 

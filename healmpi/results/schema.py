@@ -53,12 +53,21 @@ from typing import Any
 import numpy as np
 
 from . import ResultsError as ResultsError
-from .scores import ACCURACY, ACCURACY_TARGETS, OWN, StoredScore
+from .scores import (
+    ACCURACY,
+    ACCURACY_TARGETS,
+    MEAN_MODEL,
+    OWN,
+    StoredScore,
+    goals_of,
+    prefix_of,
+    scores_of,
+)
 
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
 PEER_SCHEMA = "healmpi-peer-log"
-SCHEMA_VERSION = "1.22"
+SCHEMA_VERSION = "1.23"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -206,6 +215,7 @@ SCALES = {
         "text",
         "name of a score of the task, main score first; empty for classification, which uses `accuracy`",
     ),
+    "number": (f"S{SCORE_BYTES}", "text", "name of a number that the rule records"),
     "slot": ("i4", "1", "position in the view"),
     "report": ("i4", "1", "index of the report"),
     "member": ("i4", "1", "position in the list of members"),
@@ -279,6 +289,11 @@ CYCLE_COLUMNS = _in_parts(
     Column("averaged_loss", "f4", _NODE, "nat", np.nan, "`loss` of the model of `averaged_accuracy`"),
     Column("averaged_scores", "f4", ("cycle", "node", "score"), "1", np.nan,
         "`scores` of the model of `averaged_accuracy`; nan for a score on the test samples of the node's owners"),
+    Column("averaged_own_score", "f4", _NODE, "1", np.nan,
+        "`own_accuracy`, or another main score on the test samples of the node's owners, of the model of `averaged_accuracy`"),
+    Column("mean_model_score", "f4", _NODE, "1", np.nan,
+        "main score of the mean of the last averaged models of all live nodes that are not Byzantine; "
+        "nan: the node is not evaluated, or `task.score` does not ask for it"),
     Column("averaged_s", "f8", _NODE, "s", np.nan, "time of the node's last average; nan: there is none, or lockstep"),
     Column("consensus_distance", "f4", _NODE, "1", np.nan,
         "squared distance of the node's model from the mean of all live nodes' models; nan: not evaluated, or real time"),
@@ -302,6 +317,8 @@ CYCLE_COLUMNS = _in_parts(
     Column("piece", "i4", _NODE, "node", -1,
         "smallest id among the live nodes to which views connect the node at the end of the cycle; "
         "-1: not recorded, as where hubs are elected or nothing can fail"),
+    Column("rule_numbers", "f8", ("cycle", "node", "number"), "1", np.nan,
+        "mean of the values that the node's rule has passed to `record_number` in the cycle; nan: none"),
 )  # fmt: skip
 """Data about every node in every cycle: the array fields of rows.CycleRows."""
 
@@ -348,7 +365,7 @@ _CYCLES = (
         Column("disturbed", "i1", ("cycle",), "1", -1,
             "1: the fault plan has partitioned the network or lost messages in the cycle; 0: it has not; -1: not recorded"),
     ),
-    *_scales("node", "kind", "phase", "label", "score"),
+    *_scales("node", "kind", "phase", "label", "score", "number"),
     Column("score_unit", f"S{SCORE_BYTES}", ("score",), "text", b"", "unit of the score"),
     Column("higher_is_better", "i1", ("score",), "bool", 0, "whether larger values of the score are better"),
     Column("carries_model", "i1", ("kind",), "bool", 0, "whether messages of this kind carry a model"),
@@ -565,17 +582,29 @@ HEADLINE_FIGURES = {
 }  # fmt: skip
 
 
-def figures_of(scores: Sequence[StoredScore], goals: Sequence[str]) -> dict[str, Column]:
+def figures_of(
+    scores: Sequence[StoredScore], goals: Sequence[str], prefix: str = ""
+) -> dict[str, Column]:
     """The figures of merit that a run can have, by name, in their order.
 
     - scores: the scores of the run, the main one first
-    - goals: target values of the main score; the file records when each was reached
+    - goals: target values of the leading score; the file records when each was reached
+    - prefix: that of the leading score, see `scores.prefix_of`
     """
     (main, *others), worst = scores, "lowest" if scores[0].higher_is_better else "highest"
-    mean, last, goal = f"{main.name}_mean", main.worst_name, f"mean averaged {main.name} of at "
+    leading = main.with_prefix(prefix).name
+    mean, last, goal = f"{main.name}_mean", main.worst_name, f"mean averaged {leading} of at "
     goal += "least" if main.higher_is_better else "most"
     only = "only if the run has Byzantine nodes"
+    first = {
+        OWN: {
+            f"honest_averaged_{leading}_mean": (main.unit, f"`averaged_{leading}_mean` over the nodes that are not Byzantine; {only}"),
+            f"averaged_{leading}_mean": (main.unit, f"mean `averaged_own_score` of the nodes of `{mean}`"),
+        },
+        MEAN_MODEL: {f"{leading}_mean": (main.unit, "`mean_model_score` in the last evaluated cycle")},
+    }  # fmt: skip
     declared = {
+        **first.get(prefix, {}),
         f"honest_averaged_{mean}": (main.unit, f"`averaged_{mean}` over the nodes that are not Byzantine; {only}"),
         f"averaged_{mean}": (main.unit, f"mean {main.name} of the live nodes' last averaged models, in the last evaluated cycle"),
         mean: (main.unit, f"mean {main.name} of the models that live nodes hold in the last evaluated cycle"),
@@ -602,6 +631,11 @@ def figures_of(scores: Sequence[StoredScore], goals: Sequence[str]) -> dict[str,
     return {
         name: Column(name, "f8", (), unit, np.nan, doc) for name, (unit, doc) in declared.items()
     }
+
+
+def figures_in(file: Any) -> dict[str, Column]:
+    """The `figures_of` an open merged file."""
+    return figures_of(scores_of(file["cycles"]), goals_of(file), prefix_of(file))
 
 
 FIGURES = figures_of((ACCURACY,), ACCURACY_TARGETS)
@@ -669,7 +703,7 @@ PART_ATTRIBUTES: Attributes = {
     "": {
         "rank": _COUNT, "ranks": _POSITIVE, "first_node": range(-1, 2**31), "node_count": _COUNT, "total_nodes": _POSITIVE,
         "view_size": _COUNT, "hub_count": _COUNT, "config_hash": str, "run_id": str, "title": str, "scenario": str, "kinds": set,
-        "kinds_carrying_models": set, "scores": set, "score_units": list, "scores_to_maximize": set,
+        "kinds_carrying_models": set, "scores": set, "score_units": list, "scores_to_maximize": set, "numbers": set,
     },
     "config": {"json": str, "toml": str},
     "provenance": {},
@@ -683,6 +717,7 @@ SINCE = {
     **dict.fromkeys((f"cycles/{name}" for name in (*AVERAGED, *STEPS, "consensus_distance", "link_bytes")), 15),
     **dict.fromkeys((f"cycles/{name}" for name in PRIVATE), 16),
     **dict.fromkeys(("cycles/hubs_hash", "cycles/piece", "cycles/disturbed"), 22),
+    **dict.fromkeys(("cycles/averaged_own_score", "cycles/mean_model_score", "cycles/number", "cycles/rule_numbers"), 23),
 }  # fmt: skip
 """Minor version that introduced each table. Tables that are not listed have always existed."""
 

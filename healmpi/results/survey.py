@@ -8,6 +8,7 @@ import numpy as np
 from healmpi.files import stored_options
 from healmpi.results import curves
 from healmpi.results.schema import PHASES, ROBUST, STEPS
+from healmpi.results.scores import prefix_in, scores_of
 from healmpi.results.upgrade import Upgraded
 from healmpi.results.writer import row_ranges
 
@@ -21,7 +22,9 @@ class Survey:
     - totals: sum of `bytes_out`, and of each table in schema.ROBUST
     - seconds: sum of each phase
     - curve: lists with a value for each cycle. `live`, `hubs` and `evaluated` count live nodes,
-      those with `score` are means of the main score; for the others see curves.py
+      those with `score` are means of the main score, and those with `leading` of the leading one;
+      for the others see curves.py
+    - prefix: that of the leading score
     - busy_s, present_s: for `work_s` of live nodes and `uplink_s` of hubs, their sum over the
       learning cycles, and the time for which these nodes were there; 0 in lockstep
     - arrivals_and_departures: the rows in which other nodes are alive than in the row before
@@ -32,6 +35,8 @@ class Survey:
     def __init__(self, file: Upgraded):
         cycles = file["cycles"]
         self.config: dict[str, Any] = stored_options.of_file(file)
+        self._scores = scores_of(cycles)
+        self.prefix = prefix_in(self.config["task"]["score"], self._scores[0])
         self.attacks = curves.Attacks(file["faults"], int(file.attrs["nodes"]))
         self.cycles: np.ndarray = cycles["cycle"][:]
         self.times: np.ndarray = cycles["time_s"][:]
@@ -61,19 +66,21 @@ class Survey:
         self.curve["link_bytes"] += curves.link_bytes(block, self.config).tolist()
 
     def _add_learning(self, cycles: Any, rows: slice) -> None:
-        block = curves.block_of(cycles, (*curves.SCORE_TABLES, "alive", "is_hub"), rows)
+        block = curves.block_of(cycles, (*curves.ALL_SCORE_TABLES, "alive", "is_hub"), rows)
         alive, hubs = curves.live_and_hubs(block)
         is_different = np.diff(alive, axis=0, prepend=self._alive_before).any(axis=1)
         self.arrivals_and_departures += (rows.start + np.flatnonzero(is_different)).tolist()
         self._alive_before = alive[-1:]
         main = curves.scores_in(block, alive)[0]
         honest = self.attacks.honest(alive, self.cycles[rows])
+        leading = curves.scored_with(block, self._scores, self.prefix)
         columns = curves.steps_in(curves.block_of(cycles, (*STEPS, "alive"), rows)) | {
             "live": alive.sum(axis=1),
             "hubs": hubs.sum(axis=1),
             "evaluated": main.count,
             "score": main.mean,
-            "fair_score": curves.fair_score(block, main.nodes).mean,
+            "leading": curves.fair_score(leading, main.nodes).mean,
+            "honest_leading": curves.fair_score(leading, honest).mean,
             "honest_score": curves.fair_score(block, honest).mean,
         }
         for name, values in columns.items():

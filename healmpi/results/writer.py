@@ -326,6 +326,7 @@ class PartWriter:
         run_id: str = "",
         config_changed: str = "{}",
         scores: Sequence[tuple[str, str, bool]] = (),
+        numbers: Sequence[str] = (),
     ):
         """Create the file, write everything that is known before the first cycle, and flush it.
 
@@ -339,6 +340,7 @@ class PartWriter:
         - run_id: id that all parts of a run share
         - config_changed: options that differ from their defaults, as canonical JSON
         - scores: name, unit and `higher_is_better` of each score in CycleRows.scores
+        - numbers: names of those in CycleRows.rule_numbers
 
         Raises ValueError if the nodes are not consecutive, FileExistsError if the part exists, and
         OSError if it cannot be written.
@@ -363,7 +365,8 @@ class PartWriter:
                  "title": title, "scenario": scenario, "kinds": text_array([kind.name for kind in kinds]),
                  "kinds_carrying_models": text_array([kind.name for kind in kinds if kind.carries_model]),
                  "scores": text_array([name for name, _, _ in scores]), "score_units": text_array([unit for _, unit, _ in scores]),
-                 "scores_to_maximize": text_array([name for name, _, higher in scores if higher])}  # fmt: skip
+                 "scores_to_maximize": text_array([name for name, _, higher in scores if higher]),
+                 "numbers": text_array(numbers)}  # fmt: skip
         self._root.set({"schema": PART_SCHEMA, "schema_version": SCHEMA_VERSION} | attrs)
         texts = {"json": config_json, "toml": config_toml, "changed": config_changed}
         self._root.add_group("config").set(texts)
@@ -372,7 +375,12 @@ class PartWriter:
         digests = self._write_partition(partition)
         classes = 0 if partition is None else len(partition[2])
         widths = {"node": len(nodes), "phase": len(PHASES), "kind": len(kinds)}
-        widths |= {"slot": view_size, "label": classes, "score": len(scores)}
+        widths |= {
+            "slot": view_size,
+            "label": classes,
+            "score": len(scores),
+            "number": len(numbers),
+        }
         self._create_tables(widths, digests)
         self._file.flush()
 

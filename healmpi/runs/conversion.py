@@ -251,13 +251,14 @@ def _write_part(
     """Write the part of this rank up to the checkpoint. Returns its numbers of rows."""
     kinds = [kind.name for kind in prepared.config.chosen.kinds]
     tested = prepared.learner.tested if prepared.learner else np.zeros(0, np.int64)
+    numbers = prepared.config.chosen.rule.recorded_numbers
     path = new.part(ranks.rank)
     with contextlib.closing(
         rank_part.created(prepared, ranks, path, index.run_id, history)
     ) as writer:
         try:
             rewriting.copy_rows(
-                taken.parts, writer, rewriting.Layout(prepared.nodes, kinds, tested)
+                taken.parts, writer, rewriting.Layout(prepared.nodes, kinds, tested, numbers)
             )
         except OSError:
             raise

@@ -47,6 +47,7 @@ from healmpi.learning.footprint import Footprint
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.learners.local_layers import LocalLayers
 from healmpi.learning.privacy.options import NONE
+from healmpi.learning.task import OWN
 from healmpi.machine import allocator, memory
 from healmpi.messages import Kind, put_in_force
 from healmpi.node import SLICES, Overlay
@@ -357,7 +358,11 @@ def _with_learner(
         learner = chosen.learner.make(
             seed, config.model.initial, *what, config.privacy, config.model.local
         )
-    if chosen.partition.needs_owners and data.owners is not None and data.test_owners is not None:
+    # Without test samples of the owners, `own_accuracy` weights the classes of the common ones.
+    by_owner = chosen.partition.needs_owners and (
+        data.has_own_tests or not chosen.task.is_classification
+    )
+    if by_owner and data.owners is not None and data.test_owners is not None:
         learner.own_tests = {
             node: np.flatnonzero(np.isin(data.test_owners, data.owners[part]))
             for node, part in shards.items()
@@ -596,6 +601,9 @@ def _distributed(config: Config, data: Dataset) -> tuple[Dataset, tuple[np.ndarr
     if not by_class and plan.poisonings(config.fault_events()):
         allowed = "these attacks need class labels, and a task that is scored by its accuracy"
         raise UsageError("faults: behaviour", "flipped labels or a backdoor", allowed)
+    if chosen.task.score_prefix == OWN and not by_class and not data.has_own_tests:
+        allowed = f"expected {chosen.task.scores[0].name!r}, since the test samples have no owners"
+        raise config.task.refusal("score", allowed)
     chosen.rule.check_samples(chosen.rule_settings, data.sizes[0])
     if chosen.local is not None:
         local_data.check(config, data)

@@ -122,7 +122,7 @@ class RunBar:
             self._open(state.cycle + self._config.run.warmup_cycles - 1)
         shown: dict[str, object] = {"live": state.live, "hubs": state.hubs}
         if state.score == state.score:
-            shown[self._config.chosen.task.scores[0].name] = f"{state.score:.3f}"
+            shown[self._config.chosen.task.leading_score.name] = f"{state.score:.3f}"
         self._bar.set_postfix(shown, refresh=False)
         self._bar.update()
 

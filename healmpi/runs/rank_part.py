@@ -64,6 +64,7 @@ def created(
         run_id=run_id,
         partition=partition(prepared),
         scores=prepared.learner.scores if prepared.learner else (),
+        numbers=config.chosen.rule.recorded_numbers,
     )
 
 

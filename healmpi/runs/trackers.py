@@ -96,6 +96,8 @@ def following(config: Config, parts: PartsFolder, run_id: str, watch: Watch) -> 
         watch(state)
         values = {"live": state.live, "hubs": state.hubs, score: state.held_score}
         values[f"averaged_{score}"] = state.averaged_score
+        if config.chosen.task.score_prefix:
+            values[config.chosen.task.leading_score.name] = state.score
         if state.cycle >= 1:
             known = {name: value for name, value in values.items() if value == value}
             message = {"cycle": state.cycle, "values": known}

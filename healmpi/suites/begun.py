@@ -90,6 +90,16 @@ def _kept_defaults(
     return of_experiment
 
 
+def has_common_score(trials: Path) -> bool:
+    """Whether the trials in this folder were begun without own scores, which they must then keep."""
+    scores = [
+        run.config["task"]["score"]
+        for run in contents.runs_in(trials, "*").values()
+        if "task.score" not in run.given
+    ]
+    return bool(scores) and not any(scores)
+
+
 def _setting(config: Config) -> str:
     """The same text for configurations that differ only in their seed."""
     return json.dumps(with_values(config.to_table(), {"run.seed": 0}))

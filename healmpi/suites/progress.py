@@ -82,9 +82,8 @@ class SuiteBar:
         warmup = config.run.warmup_cycles
         if self._bar is not None:
             title = f"{len(self._begun)}/{len(self._costs)} {name}"
-            scored = (
-                "" if math.isnan(score) else f", {config.chosen.task.scores[0].name} {score:.3f}"
-            )
+            leading = config.chosen.task.leading_score.name if not math.isnan(score) else ""
+            scored = f", {leading} {score:.3f}" if leading else ""
             self._bar.set_description_str(title, refresh=False)
             self._bar.set_postfix_str(f"cycle {done - warmup}{scored}", refresh=False)
         # If seconds or bytes end a run, it can have more cycles than were estimated.

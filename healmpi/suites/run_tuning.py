@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 
 from healmpi.config.configuration import Config
-from healmpi.config.sections import LOCKSTEP, SECTIONS
+from healmpi.config.sections import LOCKSTEP, OWN_IF_ANY, SECTIONS
 from healmpi.engine.goal import hardest_goal
 from healmpi.engine.stop_conditions import STOP_FILE, Limits
 from healmpi.files.atomic import replacing
@@ -23,7 +23,7 @@ from healmpi.results.scores import StoredScore
 from healmpi.results.upgrade import Upgraded
 from healmpi.runs.progress import Show
 from healmpi.settings import UsageError
-from healmpi.suites import run_suite, tuning_file, tuning_scores
+from healmpi.suites import begun, run_suite, tuning_file, tuning_scores
 from healmpi.suites.run_suite import Outcome, result_path
 from healmpi.suites.suite_file import Experiment, Suite, Trials
 from healmpi.suites.tuned import Tuned, code_of
@@ -212,6 +212,9 @@ def _tune(
     assert suite.trials is not None
     with ranks.refuse_together():
         trials = suite.trials(names)
+    if trials.score == OWN_IF_ANY and ranks.of_first(partial(begun.has_common_score, out / FOLDER)):
+        trials.score = ""
+    with ranks.refuse_together():
         searches = {key: _Search(trials, key) for key in trials.steps}
     ranks.check_same({f"trial {key}": search.config.hash() for key, search in searches.items()})
     if any(_may_see_test_samples(search.config) for search in searches.values()):

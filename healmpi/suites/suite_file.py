@@ -56,6 +56,7 @@ from healmpi.config import continuation
 from healmpi.config.configuration import Config, overridden
 from healmpi.config.effects.notes import notes_on
 from healmpi.config.resolution.local import Allgather
+from healmpi.config.sections import OWN_IF_ANY, TaskSection
 from healmpi.files.stored_options import Table
 from healmpi.plugins.finding import path_of
 from healmpi.runs import unused_options
@@ -206,6 +207,7 @@ def from_table(
     of_keys = tuning.of_keys(lambda trial: last(overridden(trial, overrides))) if tuning else {}
     names_of = {axis.name: axis.names for axis in axes}
     algorithm_of = _algorithm_namer(axes, forced)
+    score = _default_score(places, forced, tuning)
     experiments = []
     for _, called, labels, place in runs:
         tuned = None
@@ -213,7 +215,7 @@ def from_table(
             tuned = of_keys[tuning.given.key(place.labels)]
             place = tuning.with_choice(place)
         experiment = _experiment(
-            called, place.base, labels, place.values, overrides, ranks, folder, last
+            called, place.base, labels, place.values, overrides, ranks, folder, last, score
         )
         names = {axis: known.get(labels[axis], labels[axis]) for axis, known in names_of.items()}
         algorithm = algorithm_of(place.labels)
@@ -232,6 +234,26 @@ def from_table(
         Trials, name, overrides, ranks, out=out, seeds=seeds, table=table, last=last
     )
     return Suite(title, tuple(experiments), tuple(notes), _spread(table), trials)
+
+
+def _default_score(
+    places: Mapping[str, Place], forced: Mapping[str, Any], tuning: TuningPlan | None
+) -> str:
+    """The `task.score` of experiments that set none: the own score if any has local layers.
+
+    All combinations count, so that `--only` does not change it. Raises UsageError.
+    """
+    option = "model.local"
+    if option in forced:
+        has_local_layers = bool(forced[option])
+    else:
+        of_keys = (
+            (tuning.given.steps_for(one.labels) for one in tuning.first.values()) if tuning else ()
+        )
+        is_tuned = any(option in tuning_file.start_of(steps) for steps in of_keys)
+        is_set = any(options_in(place.table()).get(option) for place in places.values())
+        has_local_layers = is_tuned or is_set
+    return OWN_IF_ANY if has_local_layers else TaskSection().score
 
 
 def _title(name: str, table: Mapping[str, Any]) -> str:
@@ -381,6 +403,7 @@ class Trials:
 
     - steps: the steps of each combination for which the selected experiments need a choice
     - rank_by: which moment counts as the time of a trial
+    - score: the `task.score` of trials that set none
     """
 
     def __init__(
@@ -406,6 +429,7 @@ class Trials:
         self._context = overrides, ranks, folder_of(name) if name else None
         self._last = last
         self._title = _title(name, table)
+        self.score = _default_score(places, self._forced, tuning)
         self.rank_by = tuning.given.rank_by
         runs, unknown = _selected([*_runs(places, tuning.axes, self._forced, seeds)], only)
         if unknown:
@@ -437,7 +461,9 @@ class Trials:
         def last(table: dict[str, Any]) -> dict[str, Any]:
             return self._tuning.with_own_seed(self._last(table), place)
 
-        trial = _experiment(name, place.base, place.labels, place.values, *self._context, last)
+        trial = _experiment(
+            name, place.base, place.labels, place.values, *self._context, last, self.score
+        )
         if trial.config.data.local and self._context[1] > 1:
             allowed = "expected false while a suite is tuned on several ranks; tune in one process"
             raise trial.config.data.refusal("local", allowed)
@@ -559,11 +585,13 @@ def _experiment(
     overrides: Sequence[str],
     ranks: int,
     folder: Path | None,
-    last: Callable[[dict[str, Any]], dict[str, Any]] = dict,
+    last: Callable[[dict[str, Any]], dict[str, Any]],
+    score: str,
 ) -> Experiment:
+    """score: see `_default_score`."""
     table = overridden(Place(base, labels, [*values]).table(), overrides)
     with _naming(name):
-        config = Config.from_table(last(table), folder)
+        config = Config.from_table(last(table), folder).with_default_score(score)
         if fixed := config.fixed_nodes:
             config = config.fitted(fixed)  # the number of nodes in `base` does not apply here
         if config.data.local and not config.run.nodes:

@@ -63,7 +63,7 @@ class Tuned:
 
     def score(self, config: Config) -> str:
         """A few words on what decides between the trials."""
-        main = config.chosen.task.scores[0]
+        main = config.chosen.task.leading_score
         score = main.name
         if goals := self.trial.get("task.goals"):
             hardest = max(goals) if main.higher_is_better else min(goals)

@@ -242,9 +242,11 @@ def new(tmp_path_factory):
 def old(new, tmp_path_factory):
     path = shutil.copy(new, tmp_path_factory.mktemp("old") / "x.h5")
     with h5py.File(path, "r+") as file:
-        for name in (name for name, minor in SINCE.items() if minor >= 15):
-            for axis in file[name].dims:
+        later = [name for name, minor in SINCE.items() if minor >= 15]
+        for dataset in (file[name] for name in later if not file[name].is_scale):
+            for axis in dataset.dims:
                 axis.detach_scale(axis[0])
+        for name in later:
             del file[name]
         unseal(file)
     return path

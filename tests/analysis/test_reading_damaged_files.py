@@ -163,6 +163,9 @@ def test_digests_are_verified_while_tables_are_read(tmp_path, monkeypatch, block
         higher_is_better=np.array([1], np.int8),
         **dict.fromkeys(("scores", "averaged_scores"), accuracy[:, :, None]),
         **dict.fromkeys(("averaged_accuracy", "averaged_loss", "consensus_distance"), accuracy),
+        **dict.fromkeys(("averaged_own_score", "mean_model_score"), accuracy),
+        number=np.array([b"drift"]),
+        rule_numbers=accuracy[:, :, None].astype(np.float64),
         **dict.fromkeys(("averaged_s", "link_bytes"), accuracy.astype(np.float64)),
         **dict.fromkeys(("steps_trained", "steps_kept", "steps_open"), counts),
     )

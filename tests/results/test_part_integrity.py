@@ -512,7 +512,8 @@ def test_the_chain_of_digests_is_computed_as_documented(tmp_path):
         "cycle", "ticks", "time_s", "common_hubs", "disturbed", "accuracy", "loss", "own_accuracy", "backdoor_success", "train_loss",
         "trained", "alive",
         "is_hub", "incarnation", "staleness", "model_crc32", "seconds", "messages_out", "messages_in", "messages_dropped", "bytes_out",
-        "bytes_in", *SIMULATED, *ROBUST, "averaged_accuracy", "averaged_loss", "averaged_s", "consensus_distance", "link_bytes",
+        "bytes_in", *SIMULATED, *ROBUST, "averaged_accuracy", "averaged_loss", "averaged_own_score", "mean_model_score",
+        "averaged_s", "consensus_distance", "link_bytes",
         "steps_trained", "steps_kept", "steps_open", "private_steps", "sampling_rate", "models_averaged", "global_share",
         "hubs_hash", "piece", "class_hits",
     ]  # fmt: skip

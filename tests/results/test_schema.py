@@ -75,6 +75,7 @@ def test_xarray_opens_every_group(tmp_path):
             "phase": len(PHASES),
             "label": 2,
             "score": 0,
+            "number": 0,
         }
         assert data.alive.dtype == bool and data.messages_out.dims == ("cycle", "node", "kind")
         assert data.sel(cycle=2, phase="train").seconds.shape == (3,)
@@ -250,7 +251,8 @@ def test_every_dataset_of_a_part_is_declared(tmp_path):
         f"{group}/{column.name}": column.dtype
         for group, columns in PART_TABLES.items()
         for column in columns
-        if "score" not in column.dims  # these exist only for tasks with scores of their own
+        # These exist only for tasks with scores of their own, and for rules with numbers.
+        if not {"score", "number"} & {*column.dims}
     }
     merged = {f"{group}/{column.name}" for group, columns in TABLES.items() for column in columns}
     assert expected.keys() - merged == {"cycles/class_hits"}, (

@@ -126,6 +126,9 @@ class Curves:
     @property
     def caption(self) -> str:
         sentences = [on_seeds(self.groups)]
+        runs = [run for group in self.groups for run in group.runs]
+        if self.score is not None and any(run.prefix for run in runs):
+            sentences.append(metrics.scored_models(runs))
         if self.x.is_logarithmic:
             sentences.append("The horizontal axis is logarithmic.")
         if self.left_out:

@@ -5,6 +5,7 @@ The central baseline with the same data, model and seeds is a dashed line.
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -159,6 +160,7 @@ def mark_faults(axes: Axes, groups: Sequence[Group]) -> None:
 
 def on_own_data(groups: Sequence[Group], looks: style.Palette) -> Iterator[Picture]:
     """One figure per scenario: the score on a node's own data and, as thin lines, on all data."""
+    groups = [replace(one, runs=tuple(run.judged_by("") for run in one.runs)) for one in groups]
     score, what = score_of(groups), "labels"
     how = "The test set is weighted by the labels of each node's training shard"
     if any(group.runs[0].has_owners for group in groups):

@@ -18,7 +18,6 @@ from healmpi_analysis.paired.differences import (
     Comparison,
     by_opponent,
 )
-from healmpi_analysis.results.scores import ACCURACY
 
 if TYPE_CHECKING:  # only the package `figures` may be the first to import matplotlib
     from matplotlib.axes import Axes
@@ -93,7 +92,8 @@ def _label(text: str) -> str:
 def _draw_panel(axes: Axes, duels: Sequence[Comparison], rows: Sequence[Row]) -> None:
     first = duels[0]
     axes.set_title(wrapped(f"{first.algorithm} minus {first.opponent}", 28))
-    axes.set_xlabel("points of accuracy" if first.score == ACCURACY else with_unit(first.score))
+    score = first.score
+    axes.set_xlabel(f"points of {score.name}" if score.is_accuracy else with_unit(score))
     axes.axvline(0, color="black", linewidth=0.8, zorder=1)
     for duel in duels:
         row = rows.index((duel.task, duel.setting))

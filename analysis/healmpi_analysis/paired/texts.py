@@ -7,7 +7,6 @@ import pandas as pd
 from healmpi_analysis import formatting
 from healmpi_analysis.formatting import DASH, Column, Table, TwoLines, pivoted, with_unit
 from healmpi_analysis.paired.differences import Comparison
-from healmpi_analysis.results.scores import ACCURACY
 from healmpi_analysis.statistics import FEWEST_SEEDS
 
 METHOD = (
@@ -27,14 +26,14 @@ def matrix(comparisons: Sequence[Comparison]) -> Table:
         text = TwoLines(with_interval(duel), duel.verdict) if duel.is_shown else duel.verdict
         cells[f"{duel.algorithm} minus {duel.opponent}", duel.setting] = text
     score = comparisons[0].score
-    unit = "points of accuracy" if score == ACCURACY else with_unit(score)
+    unit = f"points of {score.name}" if score.is_accuracy else with_unit(score)
     note = "Runs with the same seed are paired. In brackets: 95 % intervals."
     return pivoted("differences", f"Final differences in {unit}", note, cells)
 
 
 def in_shown_unit(comparison: Comparison) -> tuple[float, float, float]:
     """The mean and its bounds: those of an accuracy in points, others in the unit of the score."""
-    factor = 100 if comparison.score == ACCURACY else 1
+    factor = 100 if comparison.score.is_accuracy else 1
     return factor * comparison.mean, factor * comparison.low, factor * comparison.high
 
 

@@ -6,7 +6,7 @@ model is replaced, never changed in place, so keeping it costs only memory.
 
 import time
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from dataclasses import dataclass
 
 import numpy as np
 
@@ -19,12 +19,19 @@ MOST_KEPT_BYTES = 2**30
 """If the models that a rank keeps for evaluation exceed this size, the run pauses to evaluate."""
 
 
-class _Kept(NamedTuple):
-    """The models of a cycle, and the arrays of its rows that their evaluation completes."""
+@dataclass(slots=True)
+class _Kept:
+    """The models of a cycle, and the arrays of its rows that their evaluation completes.
+
+    - for_mean: what this rank adds to the mean model
+    - mean: that model, once the ranks have met
+    """
 
     models: Models
     evaluations: Evaluations
     seconds: np.ndarray
+    for_mean: list[np.ndarray]
+    mean: np.ndarray | None = None
 
 
 class DeferredEvaluation(EndOfCycle):
@@ -79,9 +86,12 @@ class DeferredEvaluation(EndOfCycle):
     def _keep(self, models: Models) -> None:
         before = self._kept[-1].models.values() if self._kept else ()
         counted = {id(model) for both in before for model in both}
-        self._kept.append(_Kept(models, self._recorder.evaluations, self._recorder.seconds))
+        for_mean = self._honest_averaged_models()
+        recorder = self._recorder
+        self._kept.append(_Kept(models, recorder.evaluations, recorder.seconds, for_mean))
         sizes = {id(model): model.nbytes for both in models.values() for model in both}
         self._count += len(sizes.keys() - counted)
+        sizes |= {id(model): model.nbytes for model in for_mean}
         self._bytes += sum(sizes.values())
         if self._journal is not None:
             for node in models:
@@ -113,7 +123,11 @@ class DeferredEvaluation(EndOfCycle):
         """
         started = time.perf_counter()
         self._has_new_pieces |= self._cohesion.find_pieces()
-        self._share([kept.models for kept in self._kept])
+        if self._scores_mean_model:
+            # A rank that has failed may have fewer cycles.
+            for kept in self._kept[: min(self._transport.allgather(len(self._kept)))]:
+                kept.mean = self._mean_model(kept.for_mean)
+        self._share([kept.models for kept in self._kept], [kept.mean for kept in self._kept])
         self._add_time(self._kept, time.perf_counter() - started)
 
     def evaluate_kept(self) -> bool:
@@ -121,7 +135,7 @@ class DeferredEvaluation(EndOfCycle):
         started = time.perf_counter()
         of_cycles, self._kept, self._bytes, self._count = self._kept, [], 0, 0
         for kept in of_cycles:
-            self._evaluate_models(kept.models, kept.evaluations)
+            self._evaluate_models(kept.models, kept.mean, kept.evaluations)
         self._finish_evaluation()
         self._add_time(of_cycles, time.perf_counter() - started)
         has_changed = bool(of_cycles) or self._has_new_pieces

@@ -1,5 +1,6 @@
 """Resolves the topology and the learning rule, which together are the algorithm."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
@@ -57,6 +58,7 @@ def resolve_rule(draft: Draft, topology: Topology) -> tuple[type[Rule], Any]:
     _check_participation(draft, choice)
     _check_kinds(choice)
     _check_vectors(choice)
+    _check_numbers(choice)
     with choice.called("resolve"):
         settings = rule.resolve(_with_probes(draft, choice.settings), topology)
     draft.settle("rule", choice, settings)
@@ -141,6 +143,18 @@ def _check_vectors(choice: Choice) -> None:
         raise choice.refusal(
             "its `message_vectors` must be a tuple of different names that begins with 'model', "
             f"not {names!r}"
+        )
+
+
+def _check_numbers(choice: Choice) -> None:
+    names = choice.chosen.recorded_numbers
+    are_names = isinstance(names, tuple) and all(
+        isinstance(name, str) and re.fullmatch("[a-z][a-z0-9_]{0,31}", name) for name in names
+    )
+    if not (are_names and len(set(names)) == len(names)):
+        raise choice.refusal(
+            "its `recorded_numbers` must be a tuple of different names of at most 32 lower-case "
+            f"letters, digits and underscores, each starting with a letter, not {names!r}"
         )
 
 

@@ -19,7 +19,7 @@ from healmpi.config.catalogue import (
 )
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.config.resolution.readers import reader_of
-from healmpi.config.sections import UNSCALED
+from healmpi.config.sections import OWN_IF_ANY, UNSCALED
 from healmpi.datasets.data import Data, located
 from healmpi.datasets.formats import from_factory
 from healmpi.datasets.formats.arrays import ArrayFiles, InPython
@@ -35,7 +35,7 @@ from healmpi.learning.models.files import Start
 from healmpi.learning.models.gpt import Gpt
 from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.learning.privacy.options import NONE as NO_PRIVACY
-from healmpi.learning.task import Task, check
+from healmpi.learning.task import MEAN_MODEL, OWN, Task, check
 from healmpi.node import Rule
 from healmpi.plugins.finding import find, path_of
 from healmpi.settings import NoSettings, UsageError, pick, put_back, table_of
@@ -105,9 +105,33 @@ def resolve_task(draft: Draft, data: Data) -> Task:
         )
         raise choice.refusal(f"its `targets` must say {how}")
     data.wanted, task.factory = task.targets, choice.label if choice.own else ""
-    if score := draft.sections["task"].score:
-        task.lead_with(score)
+    _resolve_score(draft, task)
     return task
+
+
+def _resolve_score(draft: Draft, task: Task) -> None:
+    """Tell the task by which score the run is judged. Raises UsageError if it cannot be measured."""
+    name, has_local_layers = draft.sections["task"].score, bool(draft.sections["model"].local)
+    if name == AUTO:
+        name = OWN_IF_ANY if has_local_layers else ""
+    if name == OWN_IF_ANY:
+        name = task.scores[0].with_prefix(OWN).name if _has_own_score(draft, task) else ""
+    draft.set("task", score=name)
+    if name:
+        task.lead_with(name)
+
+    instead = f"expected {task.scores[0].name!r}"
+    if task.score_prefix == OWN and not _has_own_score(draft, task):
+        why = "only accuracy has an own score unless data.partition is 'natural'"
+        raise UsageError("task.score", name, f"{instead}: {why}")
+    if task.score_prefix == MEAN_MODEL and has_local_layers:
+        why = "with model.local each node has layers of its own, so there is no mean model"
+        raise UsageError("task.score", name, f"{instead} or {OWN_IF_ANY!r}: {why}")
+
+
+def _has_own_score(draft: Draft, task: Task) -> bool:
+    """Whether the main score can be measured for each node's own labels or owners."""
+    return task.is_classification or bool(partition_choice(draft).chosen.needs_owners)
 
 
 def resolve_model(draft: Draft, data: Data, task: Task) -> Model:

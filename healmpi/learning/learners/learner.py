@@ -25,7 +25,7 @@ from healmpi.learning.poisoning import backdoor_test_set, poisoned_rows
 from healmpi.learning.privacy.accounting import Spending, noise_for_all, sampling_rate
 from healmpi.learning.privacy.options import NODE, NONE, SAMPLE, PrivacySettings
 from healmpi.learning.privacy.updates import PrivateUpdates
-from healmpi.learning.task import LONGEST_SCORE_NAME, Score, Task
+from healmpi.learning.task import OWN, Score, Task
 from healmpi.plugins import global_generators
 
 if TYPE_CHECKING:
@@ -130,6 +130,11 @@ class Evaluation(NamedTuple):
     hits: np.ndarray
     scores: tuple[float, ...] = ()
 
+    @property
+    def main(self) -> float:
+        """The value of the main score."""
+        return self.scores[0] if self.scores else self.accuracy
+
 
 Sums = dict[str, Any]
 """Sums over test samples, by name, in float64 or int64.
@@ -205,9 +210,7 @@ class Learner:
         """
         if self.task.is_classification:
             return ()
-        main = self.task.scores[0]
-        # The prefix must match OWN in results/scores.py.
-        own = main._replace(name=f"own_{main.name}"[:LONGEST_SCORE_NAME])
+        own = self.task.scores[0].with_prefix(OWN)
         return (*self.task.scores, *([] if self.own_tests is None else [own]))
 
     def keep_share(self) -> None:
@@ -439,7 +442,7 @@ class Learner:
         found = self.on_own_tests(node, model)
         if found is None:
             return float("nan")
-        return found.scores[0] if found.scores else found.accuracy
+        return found.main
 
     def on_own_tests(self, node: int, model: np.ndarray) -> Evaluation | None:
         """The result of a model on the test samples of the node's owners; None if there are none."""

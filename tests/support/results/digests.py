@@ -48,7 +48,7 @@ LEFT_OUT = (
 YOUNGER = (
     "cycles/own_accuracy", "cycles/class_accuracy", "cycles/label", "partition/test_counts", "cycles/time_s",
     *(f"cycles/{name}" for name in ROBUST), "cycles/backdoor_success", "cycles/common_hubs",
-    "cycles/hubs_hash", "cycles/piece", "cycles/disturbed",
+    "cycles/hubs_hash", "cycles/piece", "cycles/disturbed", "cycles/averaged_own_score", "cycles/mean_model_score",
     *(f"cycles/{name}" for name in (*SIMULATED, *AVERAGED, *STEPS, *PRIVATE, "consensus_distance", "link_bytes")),
 )  # fmt: skip
 """Tables that did not exist when the file was made."""
