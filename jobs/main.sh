@@ -46,4 +46,4 @@ else
 fi
 echo "results, VALID: ${files[*]}"
 echo "all figures of merit: ${logs[*]}"
-echo "a report with an animation: $python -m healmpi_analysis ${files[*]} --question hubs -o report"
+echo "a report with an animation: $(printf '%q ' "$python" -m healmpi_analysis "${files[@]}")--question hubs -o report"

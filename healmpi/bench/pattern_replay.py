@@ -1,5 +1,6 @@
 """Sends the messages of a recorded pattern over MPI, and times them. Needs no torch."""
 
+import shlex
 import statistics
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
@@ -24,7 +25,7 @@ def replay(ranks: Ranks, path: Path, repeat: int, timeout_s: float) -> int:
         if not player.cycles:
             raise UsageError("FILE.csv", str(path), "expected at least one message or group")
         if not 2 <= ranks.size <= nodes:
-            how = f"try mpirun -n 2 python -m mpi4py -m healmpi pattern {path}"
+            how = f"try mpirun -n 2 python -m mpi4py -m healmpi pattern {shlex.quote(str(path))}"
             raise UsageError(
                 "ranks", ranks.size, f"at least 2, and at most one per node ({nodes}); {how}"
             )

@@ -4,6 +4,7 @@ For a suite it is a table with one row per set of runs that differ only in the s
 """
 
 import math
+import shlex
 import statistics
 import sys
 import textwrap
@@ -31,9 +32,15 @@ def conclude(done: Path, new: bool = False) -> int:
     """
     text, conclusion = info.ending(done, new=new)
     print(text)
-    print(f"\nresults: {done}")
-    print(f"figures: healmpi-report {done} -o report")
+    print()
+    _print_place(done)
     return print_verdict(*conclusion)
+
+
+def _print_place(results: Path) -> None:
+    """Print where a results file or a folder of them is, and the command that draws it."""
+    print(f"results: {results}")
+    print(f"figures: healmpi-report {shlex.quote(str(results))} -o report")
 
 
 def print_verdict(reasons: list[str], figures: list[FigureOfMerit]) -> int:
@@ -70,7 +77,7 @@ def conclude_suite(outcomes: Sequence[Outcome], folder: Path, verify: bool) -> i
         for name in ("runs", "failed", "invalid", "elsewhere")
     )
     running = f", {elsewhere} running elsewhere" if elsewhere else ""
-    print(f"results: {folder}\nfigures: healmpi-report {folder} -o report")
+    _print_place(folder)
     print(
         f"{runs} experiments: {runs - failed - invalid - elsewhere} valid, {invalid} invalid, "
         f"{failed} failed{running}"

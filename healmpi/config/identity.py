@@ -6,6 +6,7 @@ files. A stored configuration comes in today's form from files/stored_options.py
 
 import functools
 import re
+import shlex
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -128,7 +129,7 @@ class Identity:
         text = f"{file}{f', {path},' if path else ''} has changed since the run started"
         if what in INPUT_FILES or not path.endswith(".py"):
             return text
-        return f"{text} (if it still computes the same, say so with --edited {path})"
+        return f"{text} (if it still computes the same, say so with --edited {shlex.quote(path)})"
 
 
 def _first_changed(files: str, digests: str, before: str) -> str:

@@ -9,6 +9,7 @@ import functools
 import hashlib
 import os
 import platform
+import shlex
 import socket
 import sys
 from importlib import metadata
@@ -90,7 +91,7 @@ def command() -> str:
     """The command line if the program is healmpi; else only the program, such as a user's script."""
     program = Path(sys.argv[0])
     is_healmpi = program.name == "healmpi" or program.parts[-2:] == ("healmpi", "__main__.py")
-    return " ".join(sys.argv if is_healmpi else sys.argv[:1])
+    return shlex.join(sys.argv if is_healmpi else sys.argv[:1])
 
 
 _WITHOUT_EFFECT = ("api", "cli", "runs", "bench", "suites")

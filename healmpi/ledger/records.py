@@ -17,6 +17,7 @@ import errno
 import functools
 import hashlib
 import re
+import shlex
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -78,7 +79,7 @@ def key_of_file(folder: Path, node: int) -> Ed25519PrivateKey:
         why = "has a password"
     except ValueError, UnsupportedAlgorithm:
         why = "is not a private key in PEM format"
-    how = f"`openssl genpkey -algorithm ed25519 -out {path}` writes one"
+    how = f"`openssl genpkey -algorithm ed25519 -out {shlex.quote(str(path))}` writes one"
     allowed = f"expected a folder with an Ed25519 key for each node, but {path} {why}; {how}"
     raise UsageError("ledger.keys", str(folder), allowed)
 

@@ -21,6 +21,7 @@ Only the analysis, which writes nothing here, follows links to parts.
 import contextlib
 import os
 import re
+import shlex
 import shutil
 import socket
 import stat
@@ -136,13 +137,18 @@ class PartsFolder:
         """Whether a run has left a results file or this folder. Raises OSError."""
         return self.out.exists() or self.path.exists()
 
+    @property
+    def merge_command(self) -> str:
+        """The shell command that makes the results file from the parts."""
+        return shlex.join(["healmpi", "merge", str(self.out)])
+
     def left_behind(self) -> str:
         """Describe the files that a run leaves behind if a signal ends it now."""
         if not self.path.exists():
             return "nothing was written"
         where = f"the data written so far are in {self.path}"
         then = "--resume continues the run" if self.index.exists() else "no checkpoint was saved"
-        return f"{where}; `healmpi merge {self.out}` makes a file from them; {then}"
+        return f"{where}; `{self.merge_command}` makes a file from them; {then}"
 
     def prepare(self, discard: bool) -> None:
         """Create the folder. Only one rank calls this.

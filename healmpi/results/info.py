@@ -5,6 +5,7 @@ The verdict and the figures of merit are read from the file; `verdict.conclude` 
 
 import dataclasses
 import json
+import shlex
 import stat
 from collections import Counter
 from collections.abc import Callable
@@ -179,14 +180,15 @@ def _what_to_do(path: Path) -> str:
     """What the user can do if only the parts of a results file exist."""
     folder = PartsFolder(path)
     if folder.is_running():
-        return f"the run is in progress; `healmpi-report {folder.path}` shows its current state"
+        command = shlex.join(["healmpi-report", str(folder.path)])
+        return f"the run is in progress; `{command}` shows its current state"
     saved = _saved_cycle(folder)
     if saved is not None:
         return (
             f"the run stopped, and its state after cycle {saved} is saved. To "
             "continue it, repeat the command (add --resume to `healmpi run`)"
         )
-    return f"run `healmpi merge {path}`"
+    return f"run `{folder.merge_command}`"
 
 
 def _saved_cycle(folder: PartsFolder) -> str | None:

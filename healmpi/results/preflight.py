@@ -87,7 +87,7 @@ def _check_leftovers(parts: PartsFolder, force: bool, leftovers: bool, other: st
             "next to that file, since `healmpi replay` needs it, or delete it with --force",
         )
     if not leftovers and parts.leftovers():
-        ways = f"`healmpi merge {out}` merges them into a results file, --force deletes them"
+        ways = f"`{parts.merge_command}` merges them into a results file, --force deletes them"
         if other:
             raise refusal(out, f"{parts.path} contains the parts of another run ({other}): {ways}")
         raise refusal(

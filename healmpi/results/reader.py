@@ -11,6 +11,7 @@ import contextlib
 import errno
 import os
 import resource
+import shlex
 import stat
 import time
 from collections.abc import Callable, Collection, Hashable, Iterator
@@ -217,7 +218,7 @@ def check_schema(path: Path, file: h5py.File, schema: str) -> None:
     if schema == SCHEMA and found == PART_SCHEMA:
         raise ResultsError(
             f"{path} is the part file of a single rank; `healmpi merge` creates a results file from all "
-            f"parts, and `healmpi-report {path.parent}` shows them"
+            f"parts, and `healmpi-report {shlex.quote(str(path.parent))}` shows them"
         )
     if found == PEER_SCHEMA:
         raise ResultsError(only_a_log(path))

@@ -93,11 +93,9 @@ class RunBar:
         print(wrapped(self._opening()), flush=True)
         if self._note:
             print(wrapped(self._note), flush=True)
-        until = (
-            f"results: {self._parts.out} (during the run: {self._parts.path}; after a kill: "
-            f"healmpi merge {self._parts.out})"
-        )
-        print(wrapped(until), flush=True)
+        # Not wrapped, since a path may have spaces.
+        print(f"results: {self._parts.out} (during the run: {self._parts.path})")
+        print(f"after a kill: {self._parts.merge_command}", flush=True)
         total = self._total
         if done:
             print(f"continuing after {done}{f' of {total}' if total else ''} cycles", flush=True)

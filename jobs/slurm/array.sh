@@ -42,7 +42,7 @@ fi
 name="${names[$task]}"
 echo "task $task: $name"
 if [ "$(awk -v line=$((task + 1)) 'NR == line {print $2}' <<< "$listed")" = untuned ]; then
-    echo "$name is not tuned yet: submit with SUITE=$suite DIR=$dir bash jobs/slurm/submit-array.sh" >&2
+    echo "$name is not tuned yet: submit with $(printf 'SUITE=%q DIR=%q' "$suite" "$dir") bash jobs/slurm/submit-array.sh" >&2
     exit 2
 fi
 mkdir -p "$dir"

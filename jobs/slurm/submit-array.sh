@@ -46,4 +46,4 @@ array=$(sbatch --parsable --array="0-$((count - 1))%${AT_ONCE:-8}" "${after[@]}"
     jobs/slurm/array.sh "$@")
 echo "job ${array%%;*} runs its $count experiments"
 echo "results: $DIR"
-echo "figures, once the jobs have ended: healmpi-report $DIR -o report"
+echo "figures, once the jobs have ended: healmpi-report $(printf %q "$DIR") -o report"

@@ -100,7 +100,7 @@ def test_folders_files_and_arguments_may_have_names_that_are_not_utf_8(tmp_path)
     assert sorted(path.name for path in folder.iterdir() if path.suffix == ".h5") == [f"{BYTES}.h5"]
     with h5py.File(folder / f"{BYTES}.h5") as file:
         facts = file["provenance"].attrs
-        assert facts["command"].endswith("-o r\\xe9s.h5") and facts["model_file"].endswith(
+        assert facts["command"].endswith("-o 'r\\xe9s.h5'") and facts["model_file"].endswith(
             "r\\xe9s/net.py"
         )
     shown = healmpi("info", f"{BYTES}.h5", cwd=folder)
