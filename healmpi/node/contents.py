@@ -10,6 +10,7 @@ A single float32 vector is the payload itself. Anything else becomes these 32-bi
 The message's number counts the ids in its lowest 30 bits. The others describe the `Sender`.
 """
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
 import numpy as np
@@ -127,22 +128,46 @@ def unpacked(message: Message) -> Content:
     integers = payload[len(values) : -count].view(np.uint8)
     ids = payload[-count:].view(np.uint32)
     is_tuple = ids[-2]
-    ids = ids[:-2]
     parts: list[Part] = []
-    while len(ids):
-        code = int(ids[0])
-        if code >= len(VECTOR_TYPES):
-            parts.append(ids[1:3].view(NUMBER_TYPES[code - len(VECTOR_TYPES)]).item())
-            ids = ids[3:]
-            continue
-        dtype = VECTOR_TYPES[code]
-        length = int(ids[1])
-        ids = ids[2:]
-        if dtype == np.float32:
-            parts.append(values[:length])
-            values = values[length:]
+    for described in _described(ids):
+        if not isinstance(described, _Vector):
+            parts.append(described)
+        elif described.dtype == np.float32:
+            parts.append(values[: described.length])
+            values = values[described.length :]
         else:
-            size = length * dtype.itemsize
-            parts.append(integers[:size].view(dtype))
+            size = described.length * described.dtype.itemsize
+            parts.append(integers[:size].view(described.dtype))
             integers = integers[size + -size % WORD_BYTES :]
     return tuple(parts) if is_tuple else parts[0]
+
+
+def value_lengths(message: Message) -> list[int]:
+    """Return the lengths of the float32 vectors in a tuple that was sent, but for empty ones.
+
+    Any other message has none. Its values may be packed.
+    """
+    count = appended_ids(message) if message.kind == MIXING else 0
+    if not count:
+        return []
+    parts = _described(message.payload[-count:].view(np.uint32))
+    vectors = [part for part in parts if isinstance(part, _Vector) and part.dtype == np.float32]
+    return [vector.length for vector in vectors if vector.length]
+
+
+class _Vector(NamedTuple):
+    dtype: np.dtype
+    length: int
+
+
+def _described(ids: np.ndarray) -> Iterator[_Vector | float | int]:
+    """Yield what the ids of a payload say of each part: its type and length, or its number."""
+    ids = ids[:-2]
+    while len(ids):
+        code = int(ids[0])
+        if code < len(VECTOR_TYPES):
+            yield _Vector(VECTOR_TYPES[code], int(ids[1]))
+            ids = ids[2:]
+        else:
+            yield ids[1:3].view(NUMBER_TYPES[code - len(VECTOR_TYPES)]).item()
+            ids = ids[3:]

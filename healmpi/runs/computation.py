@@ -16,7 +16,7 @@ from healmpi.algorithms.adpsgd import AdPsgd
 from healmpi.algorithms.allreduce.rule import AllReduce
 from healmpi.algorithms.asynchronous_server import FedBuff
 from healmpi.algorithms.butterfly.rule import Butterfly
-from healmpi.algorithms.codecs.codec import FEW_BITS, NONE
+from healmpi.algorithms.codecs.codec import BF16, FEW_BITS, NONE
 from healmpi.algorithms.gasloc import GASLoC
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.heal_fast.rule import HealFast
@@ -32,7 +32,7 @@ from healmpi.learning.models.huggingface.model import HuggingFace
 from healmpi.learning.privacy.options import NODE, SAMPLE
 from healmpi.learning.tasks.regression import Regression
 from healmpi.messages import PACKET_IDS
-from healmpi.node import HUBS
+from healmpi.node import HUBS, MixingRule
 from healmpi.overlay.elevator import Elevator
 from healmpi.overlay.standby import Standby
 from healmpi.runs.preparation import Prepared
@@ -150,6 +150,12 @@ def _rounds_whole_models(run: Prepared, learner: Learner) -> bool:
     return run.config.rule.codec in FEW_BITS and not (rule.common_model or rule.packs_itself)
 
 
+def _may_pack_tuples(run: Prepared, learner: Learner) -> bool:
+    rule = run.config.chosen.rule
+    has_own_send = issubclass(rule, MixingRule) and rule.send is not MixingRule.send
+    return has_own_send and run.config.rule.codec not in (NONE, BF16)
+
+
 def _restarts_with_codec(run: Prepared, learner: Learner) -> bool:
     return run.config.rule.codec != NONE and _waits_longer_after_restarts(run, learner)
 
@@ -244,6 +250,7 @@ CORRECTIONS = (
     Correction(10, "the default period and timeouts fit the rule's traffic", _has_new_period),
     Correction(10, "nobody waits for a hub that the overlay has replaced", _elects_hubs),
     Correction(11, "a new hub may average the model that it sent itself", _checks_elected_hubs),
+    Correction(12, "the vectors that a MixingRule sends are packed one by one", _may_pack_tuples),
     Correction(12, "a new server does not wait for its own answer", _may_take_over_in_training),
 )
 """Changes of how data are read are in datasets/corrections.py."""

@@ -56,6 +56,7 @@ def check_all(config: Config) -> None:
     if not choice.own:
         return
     shipped = {name for rule in RULES.values() for name in field_names(rule.Settings)}
+    shipped.remove("codec")  # some declare it, but it packs the messages of any rule
     # The user has not set the options of an algorithm.
     for algorithm in ALGORITHMS.values():
         options = algorithm.options_if(config.clock.kind != LOCKSTEP).get("rule", {})

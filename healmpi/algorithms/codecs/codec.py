@@ -10,7 +10,7 @@ since the last global model (common_model.py).
 
 Except with 'bf16', buffers such as BatchNorm's statistics travel as float32. A large variance
 would round the weights beside it to zero, and a rounded change could make a variance negative.
-For the same reason the named vectors of a message are packed one by one.
+For the same reason the vectors of a message are packed one by one.
 """
 
 import weakref
@@ -19,7 +19,12 @@ from typing import Any
 
 import numpy as np
 
-from healmpi.algorithms.codecs.packing import shape_of, words_of_few_bits, words_of_int8
+from healmpi.algorithms.codecs.packing import (
+    shape_of,
+    words_of_bfloat16,
+    words_of_few_bits,
+    words_of_int8,
+)
 from healmpi.messages import Message, numbered
 from healmpi.node import Action
 from healmpi.settings import option
@@ -81,7 +86,7 @@ def floats_sent(
     packs_itself, common_model: see `Rule`
     """
     if settings.codec == BF16:
-        usual = 1 + -(-size // 2)
+        usual = words_of_bfloat16(size)
     elif settings.codec == INT8:
         usual = words_of_int8(size - exact) + exact
     elif settings.codec in FEW_BITS:

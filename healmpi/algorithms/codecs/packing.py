@@ -55,6 +55,11 @@ def _packed(floats: int, words: int) -> np.ndarray:
     return packed
 
 
+def words_of_bfloat16(size: int) -> int:
+    """Number of words that `pack_bfloat16` needs for this many floats."""
+    return 1 + -(-size // 2)
+
+
 def pack_bfloat16(vector: np.ndarray) -> np.ndarray:
     """Pack float32 [size] into half the bytes. Infinity and NaN remain infinite or NaN."""
     bits, size = vector.view(np.uint32), len(vector)

@@ -1,7 +1,9 @@
 """The codecs that pack each model by itself, so that nodes need no common one."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from itertools import accumulate
+from typing import NamedTuple
 
 import numpy as np
 
@@ -15,16 +17,16 @@ from healmpi.algorithms.codecs.codec import (
     exact_floats,
 )
 from healmpi.messages import Message, values_in, with_values
-from healmpi.node import Action
+from healmpi.node import Action, contents
 
 
 class Rounding(Codec):
-    """Packs each number into fewer bits."""
+    """Packs each number into fewer bits. pack, unpack: return the new values of a message."""
 
     def __init__(
         self,
-        pack: Callable[[np.ndarray], np.ndarray],
-        unpack: Callable[[np.ndarray], np.ndarray],
+        pack: Callable[[Message], np.ndarray],
+        unpack: Callable[[Message], np.ndarray],
     ):
         self._pack, self._unpack, self._unpacked = pack, unpack, Unpacked()
 
@@ -36,7 +38,7 @@ class Rounding(Codec):
                 assert type(action) is Message
                 model = action.payload
                 if id(model) not in packed:
-                    packed[id(model)] = with_values(action, self._pack(values_in(action))).payload
+                    packed[id(model)] = with_values(action, self._pack(action)).payload
                     packed[id(model)].flags.writeable = False
                 action = action._replace(payload=packed[id(model)])
             found.append(action)
@@ -47,7 +49,7 @@ class Rounding(Codec):
 
     def _decoded(self, message: Message) -> Message:
         def unpack(packed: np.ndarray) -> np.ndarray:
-            return with_values(message, self._unpack(values_in(message))).payload
+            return with_values(message, self._unpack(message)).payload
 
         return message._replace(payload=self._unpacked(message, None, unpack))
 
@@ -61,28 +63,112 @@ def rounding(name: str, model_size: int, buffers: int = 0, vectors: int = 1) -> 
     vectors: number of named vectors in a message, see `Rule.message_vectors`
     """
     if name == BF16:
-        return Rounding(packing.pack_bfloat16, packing.unpack_bfloat16)
-    rounded = model_size - buffers
-    pack_vector: Callable[[np.ndarray, int], np.ndarray] = packing.pack_int8
-    unpack_vector: Callable[[np.ndarray], np.ndarray] = packing.unpack_int8
-    words = packing.words_of_int8(rounded)
-    if name in FEW_BITS:
-        pack_vector = partial(_pack_few_bits, name)
-        unpack_vector = partial(_unpack_few_bits, name)
-        words = 1 + packing.words_of_few_bits(FEW_BITS[name], rounded)
+        return Rounding(
+            lambda message: packing.pack_bfloat16(values_in(message)),
+            lambda message: packing.unpack_bfloat16(values_in(message)),
+        )
+    blocks = _Blocks(name, model_size, buffers, vectors)
+    return Rounding(blocks.pack, blocks.unpack)
 
-    def pack(payload: np.ndarray) -> np.ndarray:
-        if vectors > 1 and len(payload) == vectors * model_size:
-            return np.concatenate([pack_vector(one, buffers) for one in np.split(payload, vectors)])
-        return pack_vector(payload, exact_floats(len(payload), model_size, buffers))
 
-    def unpack(packed: np.ndarray) -> np.ndarray:
-        # The first word is the number of rounded floats in the first vector.
-        if packed.view(np.uint32)[0] == rounded and len(packed) > words + buffers:
-            return np.concatenate([unpack_vector(one) for one in np.split(packed, vectors)])
-        return unpack_vector(packed)
+class _Format(NamedTuple):
+    """How one vector of a message is packed.
 
-    return Rounding(pack, unpack)
+    - length: its number of floats
+    - rounded: how many of these are rounded, which is the first word of the packed vector
+    - words: the length of the packed vector
+    """
+
+    length: int
+    rounded: int
+    words: int
+    pack: Callable[[np.ndarray], np.ndarray]
+    unpack: Callable[[np.ndarray], np.ndarray]
+
+
+class _Blocks:
+    """Packs values with 8, 4 or 2 bits. The arguments are those of `rounding`.
+
+    The values of a block share a scale, so the vectors of a message are packed one by one.
+    """
+
+    def __init__(self, name: str, model_size: int, buffers: int, vectors: int):
+        self._name = name
+        self._model_size = model_size
+        self._buffers = buffers
+        self._of_model = self._format(model_size, buffers)
+        self._of_named_vectors = [self._of_model] * vectors
+
+    def pack(self, message: Message) -> np.ndarray:
+        """Return the packed values of a message."""
+        values = values_in(message)
+        for formats in self._layouts(message):
+            lengths = [format_.length for format_ in formats]
+            if sum(lengths) == len(values):
+                pairs = zip(formats, _split(values, lengths), strict=True)
+                return _joined([format_.pack(vector) for format_, vector in pairs])
+        exact = exact_floats(len(values), self._model_size, self._buffers)
+        return self._format(len(values), exact).pack(values)
+
+    def unpack(self, message: Message) -> np.ndarray:
+        """Return the values of a message that `pack` has packed."""
+        packed = values_in(message)
+        for formats in self._layouts(message):
+            words = [format_.words for format_ in formats]
+            if sum(words) == len(packed) and packed.view(np.uint32)[0] == formats[0].rounded:
+                pairs = zip(formats, _split(packed, words), strict=True)
+                return _joined([format_.unpack(vector) for format_, vector in pairs])
+        return self._of_model.unpack(packed)  # it reads the length from the first word
+
+    def _layouts(self, message: Message) -> Iterator[list[_Format]]:
+        """Yield each way in which the values of a message may consist of vectors."""
+        if lengths := contents.value_lengths(message):
+            yield self._of_tuple(lengths)
+        yield self._of_named_vectors
+
+    def _of_tuple(self, lengths: Sequence[int]) -> list[_Format]:
+        """The formats of the float32 vectors in a tuple that a `MixingRule` sends."""
+        formats = []
+        if sum(lengths) == self._model_size:  # a model in pieces
+            trained = self._model_size - self._buffers
+            for length, stop in zip(lengths, accumulate(lengths), strict=True):
+                formats.append(self._format(length, min(length, max(0, stop - trained))))
+            return formats
+        for length in lengths:
+            if length % self._model_size == 0:
+                formats += [self._of_model] * (length // self._model_size)
+            elif self._buffers:  # any value may be a buffer, so they must not share a scale
+                formats.append(_bfloat16(length))
+            else:
+                formats.append(self._format(length, 0))
+        return formats
+
+    def _format(self, length: int, exact: int) -> _Format:
+        """The format of a vector whose last `exact` floats stay as they are."""
+        rounded = length - exact
+        if self._name in FEW_BITS:
+            words = 1 + packing.words_of_few_bits(FEW_BITS[self._name], rounded)
+            pack = partial(_pack_few_bits, self._name, exact=exact)
+            unpack = partial(_unpack_few_bits, self._name)
+            return _Format(length, rounded, words + exact, pack, unpack)
+        words = packing.words_of_int8(rounded)
+        pack = partial(packing.pack_int8, exact=exact)
+        return _Format(length, rounded, words + exact, pack, packing.unpack_int8)
+
+
+def _bfloat16(length: int) -> _Format:
+    words = packing.words_of_bfloat16(length)
+    return _Format(length, length, words, packing.pack_bfloat16, packing.unpack_bfloat16)
+
+
+def _split(vector: np.ndarray, lengths: Sequence[int]) -> list[np.ndarray]:
+    stops = accumulate(lengths)
+    return [vector[stop - length : stop] for length, stop in zip(lengths, stops, strict=True)]
+
+
+def _joined(vectors: Sequence[np.ndarray]) -> np.ndarray:
+    """Concatenate vectors, without a copy of a single one."""
+    return vectors[0] if len(vectors) == 1 else np.concatenate(vectors)
 
 
 def _pack_few_bits(name: str, vector: np.ndarray, exact: int) -> np.ndarray:
