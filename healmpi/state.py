@@ -1,12 +1,13 @@
 """The state of nodes as plain data for checkpoints, and its conversion to JSON and arrays.
 
 Plain data are None, bool, int, float, str, bytes, list, tuple, dict, set, frozenset, numpy arrays
-and numbers (booleans, integers, floats, bytes), random generators, messages and their kinds. JSON's
+and numbers (booleans, integers, floats, complex, bytes), random generators, messages and their kinds. JSON's
 own types are stored as they are. Everything else is a list that begins with a type name: ["tuple",
 1, 2]. The bytes of arrays are stored separately, in the order in which the arrays occur in the
 JSON. Mutable objects (arrays, generators, lists, dicts, sets) that occur twice are stored once, and
 are the same object again after reading: ["same", 3] refers to the fourth such object. So are long
-tuples and frozensets of integers, which are written as ["shared", ["tuple", ...]].
+tuples and frozensets of integers, which are written as ["shared", ["tuple", ...]], and values of
+other types that the caller takes apart. Arrays that share memory can be stored as views of one block.
 
 Reading a file never selects a class by name: a state is put into an object that the
 configuration has created.
@@ -23,6 +24,7 @@ from itertools import chain
 from typing import Any, ClassVar
 
 import numpy as np
+from numpy.lib.array_utils import byte_bounds
 
 from healmpi.messages import LOST, Kind, Lost, Message, named, numbered
 from healmpi.settings import Misuse, Section
@@ -34,13 +36,16 @@ Take = Callable[[np.dtype, tuple[int, ...], str], np.ndarray]
 Raises ValueError if there are too few bytes.
 """
 
+Parts = Callable[[Any], tuple[Any, ...] | None]
+"""Takes apart a value that is not plain data. Returns None if it cannot."""
+
 LARGEST = 2**63
 """Integers of this magnitude and larger are written in hexadecimal.
 
 Python converts long decimal numbers slowly, and rejects those above a certain length.
 """
 
-ARRAY_TYPE = re.compile(r"[<>|][biufS][1-9][0-9]{0,8}")
+ARRAY_TYPE = re.compile(r"[<>|][biufcS][1-9][0-9]{0,8}")
 
 SHARED_LENGTH = 100
 """Longer lists of ids are stored once, since each node of an all-reduce holds all its members."""
@@ -77,7 +82,7 @@ class Stateful:
     - unsaved: attributes that need not be saved between cycles, because their initial values are
       correct at the start of each cycle
     - not_owned: attributes that belong to other objects. In the middle of a cycle (`in_motion`),
-      only these are left out.
+      only these are left out, and those in a custom class's `unsaved` that cannot be saved.
 
     Both also apply to subclasses.
     """
@@ -93,7 +98,7 @@ class Stateful:
         It is not a copy, so the caller must use it immediately.
         """
         own, parts = {}, {}
-        for name, value in _attributes(self).items():
+        for name, value in _saved_attributes(self).items():
             if is_stateful(value):
                 # Kept apart from `own`, where an attribute could have any name.
                 parts[name] = type(value).state(value)
@@ -114,7 +119,8 @@ class Stateful:
                 what = f"a newly created {name} has no such attribute; create it in __init__"
                 raise Misuse(f"{name}.{part} has a saved state, but {what}")
         if KEEPS_OTHERS not in state:
-            for attribute in _attributes(self).keys() - own.keys() - parts.keys():
+            kept = own.keys() | parts.keys() | _declared_unsaved(type(self))
+            for attribute in _attributes(self).keys() - kept:
                 delattr(self, attribute)
         for attribute, value in own.items():
             before = getattr(self, attribute, None)
@@ -130,18 +136,69 @@ def is_stateful(value: Any) -> bool:
     return callable(getattr(kind, "state", None)) and callable(getattr(kind, "restore", None))
 
 
+def check_enums(original: Any, restored: Any) -> None:
+    """Raise Misuse if an attribute of a stateful object has come back as the value of its Enum."""
+    for name, value in _saved_attributes(original).items():
+        other = getattr(restored, name, value)
+        if isinstance(value, Enum) and other == value.value and not isinstance(other, Enum):
+            kind = type(value).__name__
+            where = f"{type(original).__name__}.{name}"
+            raise Misuse(f"{where} is a {kind}, but not in __init__; give it one there")
+        if isinstance(value, Stateful) and type(other) is type(value):
+            check_enums(value, other)
+
+
+def _no_parts(value: Any) -> None:
+    return None
+
+
 _moving = False
+_other_types: Parts = _no_parts
 
 
 @contextmanager
-def in_motion(moving: bool = True) -> Iterator[None]:
-    """Context manager for states in the middle of a cycle, which include `unsaved` attributes."""
-    global _moving
-    before, _moving = _moving, moving
+def in_motion(moving: bool = True, parts: Parts = _no_parts) -> Iterator[None]:
+    """Context manager for states in the middle of a cycle, which include `unsaved` attributes.
+
+    parts: that with which the states will be encoded
+    """
+    global _moving, _other_types
+    before = _moving, _other_types
+    _moving, _other_types = moving, parts
     try:
         yield
     finally:
-        _moving = before
+        _moving, _other_types = before
+
+
+def _saved_attributes(one: Stateful) -> dict[str, Any]:
+    """Return the attributes that `state` saves.
+
+    A custom class lists in `unsaved` both what only a round needs, and what cannot be saved. If it
+    has its own `state`, that takes care of all that is not plain data.
+    """
+    attributes = _attributes(one)
+    if not _moving:
+        return attributes
+    for name in _declared_unsaved(type(one)) & attributes.keys():
+        has_own_state = any("state" in vars(kind) for kind in _custom_classes(type(one)))
+        value = attributes[name]
+        try:
+            saved = type(value).state(value) if is_stateful(value) else value
+            encode(saved, _no_parts if has_own_state else _other_types)
+        except NotPlain, RecursionError:
+            del attributes[name]
+    return attributes
+
+
+def _custom_classes(kind: type) -> list[type]:
+    """Return a class and its bases, but for those of healmpi."""
+    return [base for base in kind.__mro__[:-1] if not base.__module__.startswith("healmpi.")]
+
+
+def _declared_unsaved(kind: type) -> frozenset[str]:
+    """Return the names that the custom ones among a class and its bases have in `unsaved`."""
+    return frozenset().union(*(vars(base).get("unsaved", ()) for base in _custom_classes(kind)))
 
 
 def _attributes(one: Stateful) -> dict[str, Any]:
@@ -183,9 +240,6 @@ def name_of_record(kind: type) -> str | None:
 
 # Writing.
 
-Parts = Callable[[Any], tuple[Any, ...] | None]
-"""Takes apart a value that is not plain data. Returns None if it cannot."""
-
 
 class NotPlain(TypeError):
     """Raised for a value that is not plain data.
@@ -210,13 +264,18 @@ class NotPlain(TypeError):
         return f"{where} is of type {module}{kind.__qualname__}"
 
 
-def encode(value: Any, parts: Parts = lambda value: None) -> tuple[Any, list[np.ndarray]]:
+def encode(
+    value: Any, parts: Parts = _no_parts, keeps_views: bool = False
+) -> tuple[Any, list[np.ndarray]]:
     """Convert plain data to a JSON value and a list of arrays.
+
+    keeps_views: arrays that share memory do so again after `decode`
 
     Raises NotPlain, or RecursionError if the data are nested too deeply.
     """
     encoder = _Encoder(parts)
-    return encoder(value), encoder.arrays
+    tree = encoder(value)
+    return tree, _with_blocks(encoder.arrays, encoder.places) if keeps_views else encoder.arrays
 
 
 class _Encoder:
@@ -227,6 +286,7 @@ class _Encoder:
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
         self.arrays: list[np.ndarray] = []
+        self.places: dict[int, list[Any]] = {}  # index in `arrays` -> its list in the JSON
         # id -> (number, object). Holding the object keeps its id from being reused.
         self._seen: dict[int, tuple[int, Any]] = {}
 
@@ -263,9 +323,14 @@ class _Encoder:
         return ["number", value.dtype.str, value.tobytes().hex()]
 
     def _other(self, value: Any) -> list[Any]:
+        if id(value) in self._seen:
+            return ["same", self._seen[id(value)][0]]
         if (parts := self._parts(value)) is None:
             raise NotPlain(value)
-        return ["other", *self._items(parts)]
+        tree = ["other", *map(self, parts)]
+        # It is counted after its parts, since it is read after them.
+        self._seen[id(value)] = len(self._seen), value
+        return ["shared", tree]
 
     def _items(self, values: Sequence[Any]) -> Iterable[Any]:
         if _are_short(values):
@@ -295,8 +360,10 @@ class _Encoder:
 
     def _array(self, array: np.ndarray) -> list[Any]:
         order = "F" if array.flags.f_contiguous and not array.flags.c_contiguous else "C"
+        tree = ["array", array.dtype.str, list(array.shape), order, array.flags.writeable]
+        self.places[len(self.arrays)] = tree
         self.arrays.append(array)
-        return ["array", array.dtype.str, list(array.shape), order, array.flags.writeable]
+        return tree
 
     def _python_generator(self, generator: random.Random) -> list[Any]:
         version, words, gauss = generator.getstate()
@@ -344,6 +411,51 @@ def _in_order(values: Any) -> list[Any]:
         return list(values)
 
 
+def _with_blocks(arrays: list[np.ndarray], places: dict[int, list[Any]]) -> list[np.ndarray]:
+    """Return the arrays with one block of bytes for all that overlap, and rewrite their places.
+
+    A block takes the position of its first view. Copies are as good as views that nobody can change.
+    """
+    stored = dict(enumerate(arrays))
+    groups = _overlapping({index: arrays[index] for index in places})
+    changeable = [group for group in groups if any(arrays[i].flags.writeable for i in group)]
+    for number, group in enumerate(sorted(changeable)):
+        views = [stored.pop(index) for index in group]
+        block, offsets = _block_of(views)
+        stored[group[0]] = block
+        for index, view, offset in zip(group, views, offsets, strict=True):
+            layout = view.dtype.str, list(view.shape), list(view.strides), view.flags.writeable
+            places[index][:] = "view", number, len(block), offset, *layout
+    return [stored[index] for index in sorted(stored)]
+
+
+def _overlapping(arrays: dict[int, np.ndarray]) -> list[list[int]]:
+    """Return the keys of each group of arrays whose ranges of memory overlap, ascending."""
+    if all(array.base is None for array in arrays.values()):
+        return []
+    groups: list[list[int]] = []
+    end = 0
+    ranges = sorted((*byte_bounds(array), key) for key, array in arrays.items() if array.size)
+    for start, stop, key in ranges:
+        if start >= end:
+            groups.append([])
+        groups[-1].append(key)
+        end = max(end, stop)
+    return [sorted(group) for group in groups if len(group) > 1]
+
+
+def _block_of(views: list[np.ndarray]) -> tuple[np.ndarray, list[int]]:
+    """Return a copy of the memory of overlapping arrays as bytes, and the offset of each in it."""
+    starts, stops = zip(*map(byte_bounds, views), strict=True)
+    widest = max(views, key=lambda view: view.dtype.alignment)
+    origin = min(starts) - (min(starts) - widest.ctypes.data) % widest.dtype.alignment
+    block = np.zeros(max(stops) - origin, np.uint8)
+    offsets = [view.ctypes.data - origin for view in views]
+    for view, offset in zip(views, offsets, strict=True):
+        np.ndarray(view.shape, view.dtype, block, offset, view.strides)[...] = view
+    return block, offsets
+
+
 # Reading.
 
 
@@ -363,6 +475,7 @@ class _Decoder:
     def __init__(self, take: Take, make: Callable[..., Any] | None):
         self._take, self._make = take, make
         self._seen: list[Any] = []
+        self._blocks: list[np.ndarray] = []
 
     def __call__(self, tree: Any) -> Any:
         if type(tree) is dict:
@@ -407,6 +520,31 @@ class _Decoder:
         array.flags.writeable = bool(writeable)
         return self._keep(array)
 
+    def _view(
+        self,
+        number: int,
+        block_bytes: int,
+        offset: int,
+        kind: str,
+        shape: list[int],
+        strides: list[int],
+        writeable: bool,
+    ) -> np.ndarray:
+        if min(number, block_bytes, offset, *(size - 1 for size in shape)) < 0:
+            raise ValueError("a saved view has a negative number or no values")
+        if number == len(self._blocks):
+            self._blocks.append(self._take(np.dtype(np.uint8), (block_bytes,), "C"))
+        block, dtype = self._blocks[number], _array_type(kind)
+        # numpy checks this too, but with integers that can overflow.
+        reaches = [(size - 1) * stride for size, stride in zip(shape, strides, strict=True)]
+        start = offset + sum(reach for reach in reaches if reach < 0)
+        stop = offset + sum(reach for reach in reaches if reach > 0) + dtype.itemsize
+        if start < 0 or stop > len(block):
+            raise ValueError("a saved view reaches beyond its block")
+        view = np.ndarray(shape, dtype, block, offset, strides)
+        view.flags.writeable = bool(writeable)
+        return self._keep(view)
+
     def _python_generator(
         self, kind: type[random.Random], version: int, gauss: Any
     ) -> random.Random:
@@ -434,6 +572,7 @@ _READERS: dict[str, Callable[..., Any]] = {
     "set": _Decoder._set,
     "frozenset": lambda decoder, *items: frozenset(map(decoder, items)),
     "array": _Decoder._array,
+    "view": _Decoder._view,
     "random": lambda decoder, *state: decoder._python_generator(random.Random, *state),
     "picker": lambda decoder, *state: decoder._python_generator(Picker, *state),
     "generator": _Decoder._numpy_generator,

@@ -9,10 +9,12 @@ from contextvars import ContextVar
 
 from healmpi.machine import memory
 from healmpi.settings import Misuse, UsageError
-from healmpi.transport.interface import Transport, is_of_mpi
+from healmpi.transport.interface import Transport, is_of_mpi, nothing
 
 PRINTS_TRACEBACKS = ContextVar("prints_tracebacks", default=True)
 """False for a caller that gets the error as the cause of RunFailed."""
+
+_AFTER_DIVERGENCE = "; before that, a model had diverged to NaN or infinity"
 
 
 class RunFailed(RuntimeError):
@@ -22,11 +24,19 @@ class RunFailed(RuntimeError):
     """
 
 
-class Guard:
-    """Runs the work of one rank and remembers its first error."""
+class Diverged(RunFailed):
+    """The run has failed in code that met a model with NaN or infinity."""
 
-    def __init__(self, transport: Transport):
+
+class Guard:
+    """Runs the work of one rank and remembers its first error.
+
+    has_diverged: whether a model of this rank has NaN or infinity
+    """
+
+    def __init__(self, transport: Transport, has_diverged: Callable[[], bool] = nothing):
         self._transport = transport
+        self._has_diverged = has_diverged
         self._failure: str | None = None
         self._cause: BaseException | None = None
 
@@ -65,6 +75,8 @@ class Guard:
                     "; memory has run out: use a smaller model or learner.batch_size, more ranks, "
                     "or more memory for each"
                 )
+            elif not is_complete and self._has_diverged():
+                self._failure += _AFTER_DIVERGENCE
 
     def value[Value](self, work: Callable[[], Value], otherwise: Value) -> Value:
         """The result of `work`, or `otherwise` if it fails or something has failed before."""
@@ -80,4 +92,5 @@ class Guard:
         if first is not None:
             self._transport.give_up()
             self._transport.finish()
-            raise RunFailed(first) from self._cause
+            kind = Diverged if first.endswith(_AFTER_DIVERGENCE) else RunFailed
+            raise kind(first) from self._cause

@@ -12,6 +12,7 @@ from __future__ import annotations
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -19,6 +20,8 @@ import numpy as np
 from healmpi.config.catalogue import Chosen
 from healmpi.config.configuration import Config
 from healmpi.engine.budget import Budget, end_s
+from healmpi.engine.checkpoints import other_types
+from healmpi.engine.checkpoints.first_round import FirstRoundCheck
 from healmpi.engine.driver import Context, Driver
 from healmpi.engine.end_of_cycle import EndOfCycle, RankResult
 from healmpi.engine.fault_injector import FaultInjector
@@ -70,8 +73,8 @@ class Host(ABC):
             transport, nodes, seed, recorder.traffic, recorder.fault, chosen.renews_ids
         )
         self._transport = boundary
-        self._guard = Guard(boundary)
         self.population = Population(config, hosted, learner, boundary)
+        self._guard = Guard(boundary, self.population.has_diverged)
         boundary.codec = self.population.codec
         self._context = Context(config, boundary, self.population, learner, recorder, self._guard)
         self._checkpointing = Checkpointing(
@@ -94,6 +97,7 @@ class Host(ABC):
             plan, Restarts(cycle_s), self.population, boundary, recorder, self._guard
         )
         self._ledger: Members | None = None
+        self._first_round: FirstRoundCheck | None = None
         self._next_cycle = 1 - config.run.warmup_cycles
         self._tick = 0  # the first tick of the next cycle
 
@@ -106,6 +110,13 @@ class Host(ABC):
         ledger.incarnations = lambda: self.population.incarnation
         ledger.is_byzantine = self._transport.attackers.alters_models
         self._ledger = self._transport.ledger = ledger
+
+    def check_state_early(self) -> None:
+        """End the run in its first round if custom classes have a state that cannot be restored."""
+        choices = self._config.chosen.choices
+        if choices["rule"].own or choices["topology"].own:
+            is_asynchronous = self._transport.clock.pace.asynchronous
+            self._first_round = FirstRoundCheck(self.population, is_asynchronous)
 
     # averaging.is_finite squares a model to find NaN and infinity. An overflow is expected there.
     @np.errstate(over="ignore")
@@ -128,6 +139,8 @@ class Host(ABC):
             driver.ledger = self._ledger
             learns = self._learner is not None and cycle >= 1
             self._tick, ticks = driver.run_cycle(cycle, self._tick, learns)
+            if self._first_round is not None:
+                self._guard(partial(self._first_round.end_cycle, cycle))
             is_last = self._budget.is_used_up(cycle, self.end_of_cycle.count_bytes(self._tick))
             if is_last:
                 driver.end_last_cycle()
@@ -172,7 +185,7 @@ class Host(ABC):
         learner = (
             {"kind": self._learner.kind, "nodes": self._learner.state()} if self._learner else {}
         )
-        with in_motion(self._transport.clock.pace.asynchronous):
+        with in_motion(self._transport.clock.pace.asynchronous, other_types.taken_apart):
             parts = {"population": self.population.state(), "transport": self._transport.state()}
         return parts | {
             "learner": learner,

@@ -62,6 +62,9 @@ class Population:
         counts_steps = config.clock.kind != REALTIME  # where ranks do not meet after a cycle
         self.lineages = {node: Lineage(counts_steps) for node in hosted if learner is not None}
         self.nodes = {node: self._first(node) for node in hosted}
+        if learner is not None and self.codec is not None and config.model.initial == COMMON:
+            for node in hosted:
+                self.codec.join(node, learner.initial(node))
 
     def _codec(self) -> Codec | None:
         settings = self._config.rule
@@ -108,9 +111,16 @@ class Population:
 
     def _first(self, node: int, asks: bool = False) -> Node:
         """A node as it is at the start of a run. asks: see `_make`."""
+        model = self._learner.initial(node) if self._learner else None
+        return self._first_with(node, model, asks)
+
+    def twin_of(self, node: Node, saved: dict[str, Any]) -> Node:
+        """A new node that could restore the state that this one has saved. It is not in the run."""
+        return self._first_with(node.id, node.model, AskingNode.was_asking(saved))
+
+    def _first_with(self, node: int, model: np.ndarray | None, asks: bool) -> Node:
         everybody = self.ids.ids_at(range(self._config.run.nodes))
         first_cycle = 1 - self._config.run.warmup_cycles
-        model = self._learner.initial(node) if self._learner else None
         return self._make(node, KnownIds(everybody, ()), model, first_cycle, asks)
 
     def _make(
@@ -145,8 +155,6 @@ class Population:
             return Node(node, overlay, None, pace)
         assert self._learner is not None
         shared = incarnation == 0 and self._config.model.initial == COMMON
-        if shared and self.codec is not None:
-            self.codec.join(node, model)
         rng = streams.picker(seed, "learning", node, incarnation)
         samples = self._learner.samples_of(node)
         steps = chosen.learner.steps_of_job(samples)
@@ -233,6 +241,14 @@ class Population:
     def is_anybody_asking(self) -> bool:
         """Whether a live node of this rank has restarted or joined, and has no model yet."""
         return any(isinstance(node.rule, Asker) for node in self.standing())
+
+    def has_diverged(self) -> bool:
+        """Whether the model of a node of this rank has NaN or infinity."""
+        models = [node.model for node in self.nodes.values()]
+        vectors = [
+            model for model in models if type(model) is np.ndarray and model.dtype.kind == "f"
+        ]
+        return not all(np.isfinite(vector).all() for vector in vectors)
 
     def all_finished(self) -> bool:
         """Whether every live node of this rank has completed its last round.

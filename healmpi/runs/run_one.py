@@ -182,8 +182,7 @@ def _execute(
     if plan.index is not None and prepared.learner is not None:
         _keep_memory_format(prepared.learner, ranks, out)
     ledger = _ledger(prepared, ranks, folder, options) if config.chosen.has_ledger else None
-    # A run whose ranks are killed on purpose cannot be saved.
-    if options.limits.is_resumable and not config.faults.real:
+    if _may_be_saved(config, options):
         signals.defer()
     with out.locked(prepared, ranks, options, plan), contextlib.ExitStack() as stack:
         if plan.only_merges:
@@ -209,6 +208,11 @@ def _execute(
         part = _run(prepared, ranks, out, run_id, watch, options, saved, capability, stack, ledger)
         # From here on all parts are complete.
         return out.finish(ranks, options, plan, part)
+
+
+def _may_be_saved(config: Config, options: Options) -> bool:
+    """Whether a signal makes a run save. One whose ranks are killed on purpose cannot."""
+    return options.limits.is_resumable and not config.faults.real
 
 
 def _converted(
@@ -299,6 +303,8 @@ def _run(
         if saved is not None:
             _restore(ranks, transport, host, saved, folder)
             transport.facts.add("resumed")
+        elif isinstance(host, Host) and _may_be_saved(config, options):
+            host.check_state_early()
         if isinstance(host, SimulatedHost) and not options.limits.keep:
             host.drop_late_models()
         if options.trace is not None:

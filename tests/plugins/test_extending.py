@@ -857,9 +857,9 @@ def test_under_mpirun_a_mistake_ends_all_ranks_with_one_message(flavour, worksho
     assert done.err.count("pull_request") == 1, done.err
 
 
-def test_a_state_that_cannot_be_saved_ends_the_run_at_the_checkpoint(workshop, tmp_path):
+def test_a_state_that_cannot_be_saved_ends_the_run(workshop, tmp_path):
     run = ["run", *sets(*doing("rule.factory=wrong:CannotBeSaved")), "-o", tmp_path / "out.h5"]
-    done = healmpi(*run, "--checkpoint-every", "2", cwd=workshop)
+    done = healmpi(*run, cwd=workshop)
     assert_failed(
         done,
         "the state of nodes cannot be saved: CannotBeSaved.late is of type function",

@@ -87,14 +87,14 @@ def test_a_run_in_real_time_saves_too(saved):
 
 
 @pytest.mark.usefixtures("always")
-def test_a_state_that_cannot_be_saved_does_not_end_the_run(saved, capfd):
+def test_a_late_state_that_cannot_be_saved_does_not_end_the_run(saved, capfd):
     class Unsavable(Epidemic):
         def begin(self, tick, cycle):
-            self.lazy = iter(())
+            self.lazy = iter(()) if cycle > 1 else None
             return super().begin(tick, cycle)
 
     assert healmpi.Experiment(TINY, {"run.algorithm": "epidemic"}, rule=Unsavable).run("a.h5").valid
-    assert saved == [] and capfd.readouterr().err.count("goes on without a new checkpoint") == 1
+    assert saved == [1] and capfd.readouterr().err.count("goes on without a new checkpoint") == 1
 
 
 @pytest.mark.usefixtures("always")

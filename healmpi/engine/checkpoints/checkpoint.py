@@ -34,8 +34,8 @@ from healmpi.results.integrity import table_of
 from healmpi.results.merge import PartsState, state_of_parts
 from healmpi.results.parts import Part, examine
 from healmpi.results.schema import COMMITTED, ResultsError
-from healmpi.settings import Misuse, UsageError
-from healmpi.state import NotPlain, record
+from healmpi.settings import UsageError
+from healmpi.state import record
 
 VERSION = 9
 
@@ -134,15 +134,8 @@ def write_state(
 
     Raises OSError, or Misuse if the state is not plain data.
     """
-    try:
+    with state_file.explaining():
         return state_file.write(folder.state(step, rank), state, room_bytes)
-    except (NotPlain, RecursionError) as error:  # custom classes can hold anything
-        what = str(error) if isinstance(error, NotPlain) else "it is nested too deeply"
-        plain = (
-            "only plain data, arrays and random generators are supported; "
-            "for anything else, define state() and restore() in the class"
-        )
-        raise Misuse(f"the state of nodes cannot be saved: {what}; {plain}") from None
 
 
 def commit(folder: PartsFolder, index: Index, clears: bool = True) -> None:

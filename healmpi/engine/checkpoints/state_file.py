@@ -7,10 +7,11 @@
     digest      SHA-256 of everything before, 32 bytes
 
 A reader checks the digest before it uses anything else, and allocates no more memory than the file
-has bytes. Reading creates only numbers, strings, containers and arrays; it never runs code from the
-file.
+has bytes. Reading creates only numbers, strings, containers, arrays and the values of
+other_types.py; it never runs code from the file.
 """
 
+import contextlib
 import errno
 import hashlib
 import json
@@ -26,8 +27,10 @@ from typing import IO, Any
 import numpy as np
 
 from healmpi import state
+from healmpi.engine.checkpoints import other_types
 from healmpi.files.atomic import write_whole
 from healmpi.results.folder import OWN_FILE
+from healmpi.settings import Misuse
 
 MAGIC = b"healmpi state 3\n"
 HEAD = struct.Struct("<16sQQ")
@@ -39,6 +42,31 @@ class Damaged(ValueError):
     """The file is not what was written. The text says what is wrong."""
 
 
+def encode(value: Any) -> tuple[Any, list[np.ndarray]]:
+    """Return the JSON value and the arrays of a state. Raises as state.encode does."""
+    return state.encode(value, other_types.taken_apart, keeps_views=True)
+
+
+def decode_copy(tree: Any, arrays: list[np.ndarray]) -> Any:
+    """Return the state that `encode` has converted, as if it had been written and read."""
+    copies = (array.copy("K") if array.flags.writeable else array.view() for array in arrays)
+    return state.decode(tree, lambda *layout: next(copies), other_types.put_together)
+
+
+@contextlib.contextmanager
+def explaining() -> Iterator[None]:
+    """Context manager: if a state cannot be encoded, raise Misuse that says what to do."""
+    try:
+        yield
+    except (state.NotPlain, RecursionError) as error:  # custom classes can hold anything
+        what = str(error) if isinstance(error, state.NotPlain) else "it is nested too deeply"
+        raise Misuse(
+            f"the state of nodes cannot be saved: {what}; expected numbers, containers, arrays, "
+            "CPU tensors without gradients, or random generators. Name the attribute in `unsaved`; "
+            "if it changes, also define state() and restore() in the class"
+        ) from None
+
+
 def write(path: Path, value: Any, room_bytes: float = math.inf) -> str:
     """Write the file completely or not at all. Returns its digest as hexadecimal digits.
 
@@ -46,7 +74,7 @@ def write(path: Path, value: Any, room_bytes: float = math.inf) -> str:
 
     Raises OSError, and NotPlain or RecursionError as state.encode does.
     """
-    tree, arrays = state.encode(value)
+    tree, arrays = encode(value)
     text = json.dumps(tree, separators=(",", ":"), allow_nan=False).encode("ascii")
     array_bytes = sum(array.nbytes for array in arrays)
     if len(text) + array_bytes > room_bytes:
@@ -139,7 +167,7 @@ def _value(file: IO[bytes], text_bytes: int, array_bytes: int, mapped: bool) -> 
             raise ValueError("the file became shorter while it was read")
         return array
 
-    value = state.decode(tree, take)
+    value = state.decode(tree, take, other_types.put_together)
     if left:
         raise ValueError(f"{left} bytes follow the last array")
     return value

@@ -8,6 +8,7 @@ import os
 import pickle
 import random
 import struct
+from collections import Counter, OrderedDict, defaultdict, deque
 from pathlib import Path
 from typing import Any
 
@@ -41,7 +42,7 @@ NUMBERS = st.sampled_from(
         np.bytes_(b"a\0b"),
     ]
 )
-TYPES = st.sampled_from(["<f4", ">f8", "<f2", "|b1", "|u1", "<i8", ">i2", "|S3"])
+TYPES = st.sampled_from(["<f4", ">f8", "<f2", "<c8", "|b1", "|u1", "<i8", ">i2", "|S3"])
 
 
 @st.composite
@@ -172,6 +173,86 @@ def test_shared_objects_are_written_once_and_restored_as_shared(path):
     assert found[0]["views"][2] is found[0]["views"]
 
 
+def copied(path: Path, value: Any, mapped: bool = False) -> Any:
+    return state_file.read(path, state_file.write(path, value), mapped)
+
+
+def test_the_usual_containers_keep_their_type_limit_order_and_identity(path):
+    last, ordered = deque([[1], [2]], maxlen=2), OrderedDict(a=1, b=2)
+    ordered.move_to_end("a")
+    value = [last, defaultdict(list, a=last[0]), ordered, Counter("aab"), range(1, 9, 2), 2j, last]
+    found = copied(path, value)
+    assert found == value and [*map(type, found)] == [*map(type, value)]
+    assert found[0] is found[-1] and found[0].maxlen == 2
+    assert found[1]["a"] is found[0][0] and found[1]["new"] == []
+
+
+def test_tensors_keep_their_type_and_share_memory_with_their_views_and_arrays(path):
+    import torch
+
+    whole = torch.arange(6.0)
+    halves = torch.tensor([1.5, -3], dtype=torch.bfloat16)
+    found = copied(path, [whole, whole.view(2, 3)[:, 1], whole.numpy(), halves, torch.tensor(7)])
+    found[1] *= -1
+    assert found[0].tolist() == found[2].tolist() == [0, -1, 2, 3, -4, 5]
+    assert found[3].dtype == torch.bfloat16 and found[3].tolist() == [1.5, -3]
+    assert found[4].dtype == torch.int64 and found[4].shape == ()
+    for other in whole.clone().requires_grad_(), whole.to_sparse(), torch.nn.Parameter(whole):
+        with pytest.raises(NotPlain, match="is of type torch"):
+            state_file.write(path, [other])
+
+
+def test_the_generators_of_torch_and_old_numpy_continue_where_they_stopped(path):
+    import torch
+
+    def draw(of_torch, of_numpy):
+        return torch.randn(3, generator=of_torch).tolist(), of_numpy.normal(size=3).tolist()
+
+    value = torch.Generator().manual_seed(3), np.random.RandomState(4)
+    draw(*value)
+    found = copied(path, value)
+    assert draw(*found) == draw(*value)
+
+
+VIEWS = {
+    "whole": lambda base: base,
+    "head": lambda base: base[:5],
+    "tail": lambda base: base[7:],
+    "backwards": lambda base: base[::-2],
+    "column": lambda base: base.reshape(3, 4)[:, 1],
+    "transposed": lambda base: base.reshape(2, 3, 2).transpose(1, 0, 2),
+    "odd bytes": lambda base: base.view(np.uint8)[3:18],
+    "repeated": lambda base: np.broadcast_to(base[2:4], (3, 2)),
+    "empty": lambda base: base[3:3],
+}
+
+
+@settings(max_examples=200)
+@given(st.lists(st.tuples(st.integers(0, 1), st.sampled_from(list(VIEWS)))), st.booleans())
+def test_a_change_of_a_restored_view_reaches_what_it_reached_before(path, drawn, mapped):
+    bases = np.arange(12), np.arange(12, 24)
+    views = [VIEWS[name](bases[base]) for base, name in drawn]
+    found, _ = copied(path, copied(path, [views, random.Random(1)], mapped))
+    assert all(view.flags.aligned for view in found)
+    for number, pair in enumerate(zip(views, found, strict=True)):
+        assert_equal(*pair)
+        for view in pair if pair[0].flags.writeable else ():
+            view += number % 100 + 1
+        assert [view.tolist() for view in found] == [view.tolist() for view in views]
+
+
+@pytest.mark.parametrize(
+    ("offset", "shape", "strides"),
+    [(4, [2], [4]), (-4, [1], [4]), (0, [2], [-4]), (0, [5], [2**62]), (0, [0], [4])],
+)
+def test_a_view_outside_its_block_is_refused(path, offset, shape, strides):
+    forged(path, ["view", 0, 8, 0, "<f4", [2], [4], True], bytes(8))
+    assert state_file.read(path).tolist() == [0, 0]
+    forged(path, ["view", 0, 8, offset, "<f4", shape, strides, True], bytes(8))
+    with pytest.raises(Damaged, match="a saved view"):
+        state_file.read(path)
+
+
 def test_equal_states_give_equal_bytes_even_with_sets(path):
     digests = {
         state_file.write(path, {"live": set(order)})
@@ -193,7 +274,9 @@ class Odd:
         (lambda: 1, "deep.0 is of type function"),
         (Odd(), "deep.0 is of type test_state_files.Odd"),
         (np.array([None]), "deep.0 is an array of object"),
-        (np.zeros(2, complex), "deep.0 is an array of complex128"),
+        (np.array(["text"]), "deep.0 is an array of <U4"),
+        (deque([Odd()]), "deep.0.0 is of type test_state_files.Odd"),
+        (defaultdict(lambda: 1), "deep.0 is of type collections.defaultdict"),
         (random.SystemRandom(), "deep.0 is of type random.SystemRandom"),
         ({"x": [1, ("y", Odd)]}, "deep.0.x.1.1 is of type type"),
         (type("Pair", (tuple,), {})(), "is of type test_state_files.Pair"),

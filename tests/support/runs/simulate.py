@@ -17,10 +17,10 @@ from typing import Any
 
 import numpy as np
 
-from healmpi import state
 from healmpi.clocks.choose import host_of, transport_of
 from healmpi.config.configuration import Config
 from healmpi.engine import stop_conditions
+from healmpi.engine.checkpoints import state_file
 from healmpi.engine.host import Host
 from healmpi.job.ranks import Ranks
 from healmpi.learning.learners.learner import Learner
@@ -235,10 +235,8 @@ class Interruption:
         )
 
     def save(self, step: int, cycle: int, value: Any, is_optional: bool) -> None:
-        tree, arrays = state.encode(value())
-        left = iter(arrays)
-        tree = json.loads(json.dumps(tree))
-        self.saved = cycle, state.decode(tree, lambda *layout: next(left).copy("K"))
+        tree, arrays = state_file.encode(value())
+        self.saved = cycle, state_file.decode_copy(json.loads(json.dumps(tree)), arrays)
 
 
 def execute(overrides: Sequence[str], path: Path) -> Path:
