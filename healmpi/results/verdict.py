@@ -25,6 +25,8 @@ from healmpi.results.writer import BLOCK_BYTES
 
 MOST_NAMED = 5
 
+_NOT_FINITE = "loss values of live nodes are not finite"
+
 BUSY_SHARE = 0.1
 """Real time: allowed lateness of deadlines, as a share of the nodes' shortest timeout.
 
@@ -60,6 +62,11 @@ def conclude(stored: h5py.Group) -> Conclusion:
     figures = figures_of_merit.compute(file, survey, spent)
     notes += baselines.notes({one.name: one.value for one in figures})
     return Conclusion(_reasons(file, survey, diverged), notes, figures)
+
+
+def has_diverged(reasons: Sequence[str]) -> bool:
+    """Whether divergence is among the reasons why a run is INVALID."""
+    return any(_NOT_FINITE in reason for reason in reasons)
 
 
 def _history(file: Upgraded) -> list[str]:
@@ -207,8 +214,7 @@ def _diverged(survey: Survey) -> tuple[list[str], list[str]]:
         return [], []
     what, cycle, node = survey.first_diverged
     text = (
-        f"{survey.diverged} loss values of live nodes are not finite; the first is the {what} of "
-        f"node {node} in cycle {cycle}"
+        f"{survey.diverged} {_NOT_FINITE}; the first is the {what} of node {node} in cycle {cycle}"
     )
     if survey.attacks.first_cycle <= cycle:
         return [], [f"{text}, after a Byzantine attack had begun"]

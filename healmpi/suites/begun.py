@@ -6,7 +6,7 @@ It keeps the defaults with which it began. A run that a correction concerns is s
 import contextlib
 import json
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -152,19 +152,26 @@ def can_spread(config: Config, ranks: Ranks) -> bool:
 
 def set_aside(reasons: Mapping[str, str], paths: Paths, folder: Path) -> None:
     """Move the files of outdated experiments to a folder of their own. Raises UsageError."""
-    aside = folder / time.strftime(f"{OUTDATED}%Y%m%d-%H%M%S")
-    for name in reasons:
-        parts = paths[name].folder
-        # Another process of the suite may have begun to repeat it.
-        if _computation(paths[name]) == (computation.VERSION, ""):
-            continue
-        with refusing(parts.out):
-            aside.mkdir(exist_ok=True)
-            for path in parts.journals, parts.ledger, parts.path, parts.out:
-                with contextlib.suppress(FileNotFoundError):
-                    path.rename(aside / path.name)
+    # Another process of the suite may have begun to repeat one.
+    left = (
+        paths[name] for name in reasons if _computation(paths[name]) != (computation.VERSION, "")
+    )
+    aside = move_aside(left, folder)
     name, why = next(iter(reasons.items()))
     note(
         f"the suite repeats {plural(len(reasons), 'experiment')} that a correction concerns, such "
         f"as {name} ({why}); their earlier files are in {aside}"
     )
+
+
+def move_aside(runs: Iterable[OutputPath], folder: Path) -> Path:
+    """Move the files of these runs to a new subfolder, and return it. Raises UsageError."""
+    aside = folder / time.strftime(f"{OUTDATED}%Y%m%d-%H%M%S")
+    for run in runs:
+        parts = run.folder
+        with refusing(parts.out):
+            aside.mkdir(exist_ok=True)
+            for path in parts.journals, parts.ledger, parts.path, parts.out:
+                with contextlib.suppress(FileNotFoundError):
+                    path.rename(aside / path.name)
+    return aside

@@ -15,7 +15,7 @@ from typing import Any
 
 from healmpi.config.sections import REALTIME
 from healmpi.engine.end_of_cycle import Progress
-from healmpi.engine.guard import RunFailed
+from healmpi.engine.guard import Diverged, RunFailed
 from healmpi.engine.stop_conditions import STOP_FILE, Limits, Stopped, first_reason, why_stop
 from healmpi.job import process
 from healmpi.job.process import note
@@ -83,6 +83,7 @@ class Outcome:
     - refused: it was not started, because its configuration or data cannot be used
     - is_checked: this job has written its file, or has checked it
     - is_too_large: it was not started, because it does not fit into one rank's share of the memory
+    - has_diverged: it has failed after a model had diverged
     """
 
     experiment: Experiment
@@ -91,6 +92,7 @@ class Outcome:
     refused: bool = False
     is_checked: bool = False
     is_too_large: bool = False
+    has_diverged: bool = False
 
     def facts(self) -> dict[str, Any]:
         """All but the experiment, as plain data for other ranks."""
@@ -363,6 +365,8 @@ class _Runner:
             run_one.execute(prepared, self.ranks, self.paths[name], watch, options, started)
         except NeedsMoreRanks:
             return Outcome(experiment, is_too_large=True)
+        except Diverged as error:
+            return Outcome(experiment, str(error), has_diverged=True)
         except (Refused, RunFailed) as error:
             # Damaged or foreign files of an earlier run are a failure, not wrong usage.
             is_refused = isinstance(error, Refused) and prepared is None

@@ -1,4 +1,8 @@
-"""Runs the trials of a suite's tuning and stores the best values, before the suite's experiments."""
+"""Runs the trials of a suite's tuning and stores the best values, before the suite's experiments.
+
+A trial that diverges loses. One that fails for any other reason might have won, so its combination
+gets no choice, and the next call repeats the trial.
+"""
 
 import math
 import os
@@ -21,9 +25,10 @@ from healmpi.results.folder import alone_in
 from healmpi.results.schema import ResultsError
 from healmpi.results.scores import StoredScore
 from healmpi.results.upgrade import Upgraded
+from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.progress import Show
-from healmpi.settings import UsageError
-from healmpi.suites import run_suite, tuning_file, tuning_scores
+from healmpi.settings import UsageError, toml_value
+from healmpi.suites import begun, run_suite, tuning_file, tuning_scores
 from healmpi.suites.run_suite import Outcome, result_path
 from healmpi.suites.suite_file import Experiment, Suite, Trials
 from healmpi.suites.tuned import Tuned, code_of
@@ -34,6 +39,7 @@ Standing = tuple[float, float]
 """How well a trial did, smaller is better: its time to the goal, then its final score."""
 
 FAILED: Standing = (math.inf, math.inf)
+"""The standing of a trial that has diverged, or has no score."""
 
 HOPELESS = "no trial of its tuning ended valid and with a score"
 
@@ -141,6 +147,7 @@ def run(
     """
     failures: dict[str, Outcome] = {}
     if due := _due(suite, ranks, force):
+        _note_unsettled(suite.experiments)
         failures = _tune(suite, due, ranks, out, force, limits, verify, show)
         suite = load()
         due = _due(suite, ranks, force)
@@ -170,8 +177,8 @@ def tune(
     if not ranks.leads:
         return None
     _show_scores(experiments, Show.ALL)
-    for key in failures:
-        print(f"FAILED {key}: {HOPELESS}")
+    for key, trial in failures.items():
+        print(f"FAILED {key}: {trial.failure}")
     print(f"choices: {out / tuning_file.FILE}")
     print("the same command without --tune uses them", flush=True)
     return FAULT if failures else VALID
@@ -184,14 +191,35 @@ def _due(suite: Suite, ranks: Ranks, force: bool) -> list[str]:
     )
 
 
+def _note_unsettled(experiments: Sequence[Experiment]) -> None:
+    """Say why combinations that have a choice are tuned again."""
+    tuned = [experiment.tuned for experiment in experiments if experiment.tuned]
+    if names := dict.fromkeys(one.name for one in tuned if one.lacks_trial):
+        note(f"{', '.join(names)}: a trial had failed when the values were chosen; it is repeated")
+
+
 def _left_out(experiment: Experiment, failures: Mapping[str, Outcome]) -> Outcome:
     """The outcome of an experiment whose tuning has failed, or goes on in another process."""
     assert experiment.tuned is not None
     trial = failures.get(experiment.tuned.key)
     if trial is None:
         return Outcome(experiment, elsewhere=True)
-    reason = f"{HOPELESS}: {trial.failure}" if trial.failure else HOPELESS
-    return Outcome(experiment, reason, refused=trial.refused)
+    return Outcome(experiment, trial.failure, refused=trial.refused)
+
+
+def _hopeless(trial: Outcome) -> Outcome:
+    """The failure of a combination whose trials have all diverged. trial: the last one."""
+    return replace(trial, failure=f"{HOPELESS}: {trial.failure}" if trial.failure else HOPELESS)
+
+
+def _unsettled(trial: Outcome, choice: Choice, reason: str) -> Outcome:
+    """The failure of a combination with a trial that must be repeated."""
+    values = ", ".join(f"{name} = {toml_value(value)}" for name, value in choice.items())
+    failure = (
+        f"nothing is chosen, since the trial with {values} has failed ({reason}). The same command "
+        "repeats it; if these values cannot work, remove them from `tuning`"
+    )
+    return replace(trial, failure=failure)
 
 
 def _tune(
@@ -207,7 +235,7 @@ def _tune(
     """Run all steps for the experiments with these names, and store the choices and scores.
 
     A combination with a trial that runs elsewhere is left to the process that ends its last trial.
-    Returns the last trial of each combination whose trials have all failed.
+    Returns a trial of each combination that has failed, with the reason for that.
     """
     assert suite.trials is not None
     with ranks.refuse_together():
@@ -229,18 +257,22 @@ def _tune(
             with ranks.refuse_together():
                 experiments = tuple(searches[key].trial(choice) for key, choice in due)
             batch = Suite(f"Tuning, step {step + 1} of {count}", experiments, spread=suite.spread)
+            ranks.of_first(partial(_set_aside_invalid, experiments, folder))
             outcomes = run_suite.run(batch, ranks, folder, force, limits, verify, show)
             standings = ranks.of_first(
                 partial(_standings, outcomes, folder, verify, trials.rank_by)
             )
             for (key, choice), outcome, standing in zip(due, outcomes, standings, strict=True):
                 last_trials[key] = outcome
-                if standing is None:
+                if isinstance(standing, str):
+                    failures.setdefault(key, _unsettled(outcome, choice, standing))
+                if standing is None or isinstance(standing, str):
                     searches.pop(key, None)
                 elif key in searches:
                     searches[key].record(choice, standing)
-        failures |= {key: last_trials[key] for key in searches if searches[key].is_hopeless}
-        searches = {key: search for key, search in searches.items() if not search.is_hopeless}
+        for key in [key for key, search in searches.items() if search.is_hopeless]:
+            failures[key] = _hopeless(last_trials[key])
+            del searches[key]
     tuned = {one.tuned.key: one.tuned for one in suite.experiments if one.tuned}
     scores = {
         key: search.scores(tuned[key]) for key, search in searches.items() if trials.steps[key]
@@ -258,27 +290,54 @@ def _may_see_test_samples(trial: Config) -> bool:
     return trial.data.split_seed < 0 and "data.test_fraction" not in trial.unused
 
 
+def _set_aside_invalid(trials: Sequence[Experiment], folder: Path) -> None:
+    """Move away complete trials that must be repeated, as after a busy machine. Raises UsageError."""
+    paths = (OutputPath(result_path(trial, folder)) for trial in trials)
+    begun.move_aside(filter(_must_be_repeated, paths), folder)
+
+
+def _must_be_repeated(trial: OutputPath) -> bool:
+    try:
+        reasons, _ = info.conclusion(trial.path, verify=False)
+    except ResultsError:
+        return False  # the suite itself deals with missing and damaged files
+    if not tuning_scores.is_accident(reasons):
+        return False
+    found = trial.look(verify=False)
+    return not found.running and found.results is not None and found.results.complete
+
+
 def _standings(
     outcomes: list[Outcome], folder: Path, verify: bool, rank_by: str
-) -> list[Standing | None]:
-    """The standing of each trial; None for one that another process is still running."""
-    return [
-        None
-        if one.elsewhere and not result_path(one.experiment, folder).exists()
-        else _standing(one, folder, verify, rank_by)
-        for one in outcomes
-    ]
+) -> list[Standing | str | None]:
+    """For each trial its standing, or why it must be repeated, or None if it runs elsewhere."""
+    standings: list[Standing | str | None] = []
+    for outcome in outcomes:
+        if outcome.has_diverged:
+            standings.append(FAILED)
+            continue
+        if outcome.elsewhere or outcome.failure is not None:
+            # Another process may have repeated or completed it since.
+            found = OutputPath(result_path(outcome.experiment, folder)).look(verify=False)
+            if not found.is_done(outcome.experiment.config):
+                standings.append(None if found.running else outcome.failure)
+                continue
+        standings.append(_standing(outcome, folder, verify, rank_by))
+    return standings
 
 
-def _standing(outcome: Outcome, folder: Path, verify: bool, rank_by: str) -> Standing:
-    """Raises UsageError if the results cannot be read, since the trial might have been the best."""
-    if outcome.failure is not None:
-        return FAILED
+def _standing(outcome: Outcome, folder: Path, verify: bool, rank_by: str) -> Standing | str:
+    """The standing of a trial that has results, or why it must be repeated.
+
+    Raises UsageError if the results cannot be read, since the trial might have been the best.
+    """
     path = result_path(outcome.experiment, folder)
     try:
         run = overview.read(path, outcome.is_checked, verify)
     except ResultsError as error:
         raise UsageError("-o", str(folder), f"{error}; --force replaces it") from None
+    if tuning_scores.is_accident(run.reasons):
+        return f"INVALID: {'; '.join(run.reasons)}"
     if run.reasons or math.isnan(run.final_score):
         return FAILED
     config = outcome.experiment.config

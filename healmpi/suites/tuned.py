@@ -49,9 +49,14 @@ class Tuned:
         is_edited = any(before.get(name, now) != now for name, now in code_of(config).items())
         return is_edited or self.scores.setup != self.setup
 
+    @property
+    def lacks_trial(self) -> bool:
+        """Whether the choice was made although a trial had failed without diverging."""
+        return bool(self.steps) and self.scores is not None and not self.scores.is_settled
+
     def is_due(self, config: Config, force: bool) -> bool:
         """Whether trials must run before the experiment. force: also if the choice is stale."""
-        if self.chosen is None:
+        if self.chosen is None or self.lacks_trial:
             return True
         lacks_option = self.scores is not None and start_of(self.steps).keys() - self.chosen.keys()
         return bool(lacks_option) or (force and self.is_stale(config))

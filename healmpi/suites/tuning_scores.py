@@ -1,14 +1,18 @@
 """The scores of a tuning's trials: how they are kept beside the trials, and shown as tables."""
 
+import contextlib
 import json
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
+from functools import reduce
+from operator import getitem
 from pathlib import Path
 from typing import Any
 
 from healmpi.files.atomic import replacing
 from healmpi.files.nesting import parse_json
-from healmpi.results import printable
+from healmpi.results import ResultsError, overview, printable, verdict
 from healmpi.settings import COLUMNS, UsageError, toml_value, wrapped
 from healmpi.suites.tuning_file import each_once
 
@@ -25,7 +29,7 @@ class Candidate:
 
     - step: the index of that step in the suite file
     - values: by 'section.option', for the options of the step
-    - score: the final main score; None if the trial has failed
+    - score: the final main score; None if the trial has diverged or has none
     - time: seconds or cycles until the hardest goal; None if there is none, or it was missed
     - has_won: whether the step chose these values
     """
@@ -47,6 +51,7 @@ class Scores:
     - at_edge: the options whose chosen value is at an end of its list
     - setup: a digest of the trials' options and the lists of values
     - code: the digests of the user's code, by their names in the results
+    - is_settled: False if an earlier version has chosen although a trial had failed by accident
     """
 
     name: str
@@ -58,6 +63,7 @@ class Scores:
     at_edge: list[str]
     setup: str
     code: dict[str, str]
+    is_settled: bool = True
 
     def tried(self, option: str) -> list[Any]:
         """The values that trials have had for an option, each once."""
@@ -71,15 +77,49 @@ def stored(out: Path) -> dict[str, Scores]:
         return {}
     try:
         tables = parse_json(path.read_bytes())
-        return {key: _scores(table) for key, table in tables.items()}
+        return {key: _scores(key, table, path.parent) for key, table in tables.items()}
     except (OSError, ValueError, TypeError, KeyError, AttributeError) as error:
         allowed = f"{path} cannot be read ({error}); remove it, and --tune writes it again"
         raise UsageError("-o", str(out), allowed) from None
 
 
-def _scores(table: dict[str, Any]) -> Scores:
+def _scores(key: str, table: dict[str, Any], trials: Path) -> Scores:
     candidates = [Candidate(**candidate) for candidate in table.pop("candidates")]
+    if "is_settled" not in table:  # 0.7.0 stored an accident like a divergence
+        table["is_settled"] = _have_results(key, candidates, trials)
     return Scores(candidates=candidates, **table)
+
+
+def is_accident(reasons: Sequence[str]) -> bool:
+    """Whether a trial with these reasons is INVALID, but has not diverged."""
+    return bool(reasons) and not verdict.has_diverged(reasons)
+
+
+def _have_results(key: str, candidates: Sequence[Candidate], trials: Path) -> bool:
+    """Whether each candidate without a score has a results file that is no accident."""
+    unscored = [candidate for candidate in candidates if candidate.score is None]
+    configs = []
+    for path in trials.glob(f"{key}-????????.h5") if unscored else ():
+        with contextlib.suppress(ResultsError):
+            run = overview.read(path, verify=False)
+            if (run.reasons or math.isnan(run.final_score)) and not is_accident(run.reasons):
+                configs.append(run.config)
+    for candidate in unscored:
+        earlier = candidates[: candidates.index(candidate)]
+        values: dict[str, Any] = {}
+        for winner in (one for one in earlier if one.has_won and one.step != candidate.step):
+            values |= winner.values
+        if not any(_has_values(config, values | candidate.values) for config in configs):
+            return False
+    return True
+
+
+def _has_values(config: Mapping[str, Any], values: Mapping[str, Any]) -> bool:
+    """Whether a stored configuration has these values, by 'section.option'."""
+    try:
+        return all(reduce(getitem, name.split("."), config) == values[name] for name in values)
+    except KeyError, TypeError:
+        return False
 
 
 def store(scores: Mapping[str, Scores], out: Path) -> None:
