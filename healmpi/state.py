@@ -1,13 +1,14 @@
 """The state of nodes as plain data for checkpoints, and its conversion to JSON and arrays.
 
 Plain data are None, bool, int, float, str, bytes, list, tuple, dict, set, frozenset, numpy arrays
-and numbers (booleans, integers, floats, complex, bytes), random generators, messages and their kinds. JSON's
-own types are stored as they are. Everything else is a list that begins with a type name: ["tuple",
-1, 2]. The bytes of arrays are stored separately, in the order in which the arrays occur in the
-JSON. Mutable objects (arrays, generators, lists, dicts, sets) that occur twice are stored once, and
-are the same object again after reading: ["same", 3] refers to the fourth such object. So are long
-tuples and frozensets of integers, which are written as ["shared", ["tuple", ...]], and values of
-other types that the caller takes apart. Arrays that share memory can be stored as views of one block.
+and numbers (booleans, integers, floats, complex, bytes), random generators, messages and their
+kinds. JSON's own types are stored as they are. Everything else is a list that begins with a type
+name: ["tuple", 1, 2]. The bytes of arrays are stored separately, in the order in which the arrays
+occur in the JSON. Mutable objects (arrays, generators, lists, dicts, sets) that occur twice are
+stored once, and are the same object again after reading: ["same", 3] refers to the fourth such
+object. So are long tuples and frozensets of integers, which are written as
+["shared", ["tuple", ...]], and values of other types that the caller takes apart. Arrays that share
+memory can be stored as views of one block.
 
 Reading a file never selects a class by name: a state is put into an object that the
 configuration has created.

@@ -137,6 +137,12 @@ def test_a_trial_that_diverges_loses_and_is_not_repeated(rule):
     assert not experiment.needs_tuning(force=True)
 
 
+def test_nothing_is_chosen_if_all_trials_diverge():
+    Path("s.toml").write_text(SUITE.replace("Mine", "Explodes").replace("0.0001, 0.1", "0.6, 1.0"))
+    assert run()["reasons"]["Ours"] == "no trial of its tuning ended valid and with a score"
+    assert chosen() is None
+
+
 def test_a_choice_of_0_7_0_stays_if_its_trial_had_diverged():
     with_a_rate_that_diverges("Explodes")
     run()

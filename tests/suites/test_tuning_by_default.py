@@ -167,7 +167,7 @@ def test_an_algorithm_whose_trials_all_fail_does_not_run_but_the_others_do(tmp_p
     (tmp_path / "pull.py").write_text(text)
     done = healmpi(*RUN, "--only", "*-none-*", cwd=tmp_path)
     assert done.code == 1
-    assert "no trial of its tuning ended valid" in done.out
+    assert "nothing is chosen" in done.out and "ZeroDivisionError" in done.out
     assert [path.name for path in tmp_path.glob("out/*.h5")] == ["ring-none-s1.h5"]
 
 
