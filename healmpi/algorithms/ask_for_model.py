@@ -91,7 +91,8 @@ class Asker(Rule):
         donor = self.rng.choice(sorted(one for one, at in self._offers.items() if at == latest))
         # The model may have to wait for all others that a hub sends.
         wait = 2 * max(self.pace.model_hop, self.pace.scatter)
-        self.wake = tick + max(wait, self.pace.handover)
+        # A self-timed node keeps its link busy, so the messages of a round can be ahead of it.
+        self.wake = tick + max(wait, self.pace.handover) + self.pace.slot
         self._has_fetched = True
         return [Message(FETCH, self.node, donor, self._cycle, tick)]
 

@@ -171,7 +171,7 @@ class Node(Stateful):
         if kind is CycleStarted:
             return self._begin(cast(CycleStarted, event))
         if isinstance(event, Uploading):
-            self._link_free += event.ticks
+            self._note_uploading(event)
             return []
         rule: Any = self.rule
         actions = {
@@ -181,6 +181,11 @@ class Node(Stateful):
         }[kind](event)
         self._set_wake(event.tick)
         return actions
+
+    def _note_uploading(self, event: Uploading) -> None:
+        self._link_free += event.ticks
+        if self.rule is not None:
+            self.rule.uploads_until = max(self.rule.uploads_until, event.tick) + event.ticks
 
     def _begin(self, event: CycleStarted) -> list[Action]:
         tick, self._cycle, learn, stepped = event

@@ -126,6 +126,7 @@ class Rule(NumberRecorder):
     - updated_in: the last cycle in which it used models of others
     - trains_as_hub: a hub can begin a round while its last training continues; `busy` is then True
     - record: what the node did in a round, for the audit (algorithms/records.py), or None
+    - uploads_until: in self-timed rounds, the tick by which its messages so far have left the node
     """
 
     name: ClassVar[str] = ""
@@ -159,6 +160,7 @@ class Rule(NumberRecorder):
     busy: bool = False
     updated_in: int | None = None
     record: Any = None
+    uploads_until: int = 0
     _participants: Any = None
     _lineage: Lineage | None = None
     _cycle: int = 0

@@ -86,8 +86,6 @@ class Hub(Part):
         # An overlay takes its steps early only if messages take longer than a tick.
         ahead = rule.overlay.head_start * pace.hop if pace.hop > 1 else 0
         behind = pace.start_lag if self._trains_on or self._begins_with_all() else 0
-        if pace.self_timed and rule.overlay.followers():
-            behind += pace.scatter  # a server begins while its answers are still leaving
         return self.collecting(rule.settings, pace) + max(ahead, behind)
 
     def _begins_with_all(self) -> bool:
@@ -132,7 +130,9 @@ class Hub(Part):
         self._models = self._late
         self._late = {}
         rule.phase = Phase.COLLECTING
-        rule.wake = tick + self.collecting_time()
+        # A self-timed server begins while its last answers still wait in its uplink.
+        clients_begin = max(tick, rule.uploads_until) if rule.overlay.followers() else tick
+        rule.wake = clients_begin + self.collecting_time()
         calls = self._call_clients(tick) if is_back else []
         return [*calls, self._variant.train(rule.model)] if trains else calls
 

@@ -19,11 +19,13 @@ RELEASED = {
 }
 """The fields that versions 0.1 and 0.2 wrote, in their order."""
 
+LATER = RELEASED | {"handover": 88, "hubs_change": True}
+
 
 @pytest.mark.parametrize(
     "written",
-    [RELEASED, RELEASED | {"handover": 88, "hubs_change": True}],
-    ids=["released", "present"],
+    [RELEASED, LATER, LATER | {"slot": 99}],
+    ids=["released", "later", "present"],
 )
 def test_each_number_of_a_pace_reaches_its_field(written, tmp_path):
     journal = Journal(tmp_path / "journal", most=1)
@@ -33,5 +35,5 @@ def test_each_number_of_a_pace_reaches_its_field(written, tmp_path):
     replay = Replay(run.config, run.learner, Pace(asynchronous=True), {})
     assert replay.play([entries(tmp_path / "journal")]).events == 1
     pace = replay.population.nodes[1].rule.pace
-    assert pace._asdict() == {"handover": 0, "hubs_change": False} | written
+    assert pace._asdict() == {"handover": 0, "hubs_change": False, "slot": 0} | written
     assert pace.asynchronous is True
