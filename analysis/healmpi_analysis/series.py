@@ -58,7 +58,7 @@ def measure(source: Source) -> dict[str, Any]:
     incarnation = np.zeros((1, facts.nodes), np.int64)
     has_averaged_scores = False
     rounds = _Rounds(facts.nodes)
-    averages = curves.Averages(facts.nodes)
+    averages = curves.Averages(facts.nodes, facts.config["rule"]["server_draws"])
     uplinks = _Uplinks(facts.nodes)
     pieces: list[dict[str, np.ndarray]] = []
     # A run without cycles has one empty block.

@@ -4,8 +4,11 @@
     0           train, MODEL to the server    `take` it immediately, answer with GLOBAL_MODEL
     last        adopt the answer, or keep the local model
 
-A client that does not take part in a round (participation.py) requests the server's model instead
-of training. With `hubs_train` the server trains too, and takes the result like a client's.
+With `participation`, only the clients of a round get the server's model (`rule.server_draws`). Such a
+client requests it, trains from it, and gets an empty answer to its own model. Without `server_draws`,
+the other clients request the model in each round.
+
+With `hubs_train` the server trains too, and takes the result like a client's.
 
 Each change of the server's model is a new version, and clients report the version on which they
 have trained. A model's staleness is the difference between that version and the current one.
@@ -24,6 +27,7 @@ from healmpi.algorithms.heal.settings import hubs_train_option
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_option
 from healmpi.messages import MODEL, Kind, Message
 from healmpi.node import HUBS, NEVER, Action, Rule, Setup, Train, Trained
+from healmpi.node.rule import DrawnRounds
 from healmpi.settings import Section, option
 
 
@@ -46,6 +50,11 @@ class AsynchronousServer(Rule):
     @classmethod
     def most_averaged(cls, settings: Any, topology: Any, senders: int) -> dict[str, int]:
         return {}
+
+    @classmethod
+    def drawn_rounds(cls, topology: Any) -> DrawnRounds | None:
+        # A standby of these rules would not get the model.
+        return DrawnRounds(kinds=(), ticks=2, by_server=False) if topology.static else None
 
     def __init__(self, setup: Setup):
         super().__init__(setup)
@@ -77,6 +86,9 @@ class AsynchronousServer(Rule):
         is_server = self.overlay.is_hub()
         if is_server and not self.settings.hubs_train:
             return []
+        if self.server_draws and not is_server:
+            is_drawn = self.takes_part(cycle) and self.may_train()
+            return self._turn_to_server(tick, MODEL_REQUEST, None) if is_drawn else []
         self.start = self.model
         self._own_version = self.version if is_server else None
         if self.sends_updates or is_server:
@@ -92,7 +104,8 @@ class AsynchronousServer(Rule):
             own = own._replace(payload=self.offered(event.model), number=self._own_version)
             self._use(event.tick, own)
             return []
-        self.model = event.model
+        if not self.server_draws:
+            self.model = event.model
         return self._turn_to_server(event.tick, MODEL, self.offered(event.model))
 
     def _turn_to_server(self, tick: int, kind: Kind, vector: np.ndarray | None) -> list[Action]:
@@ -109,26 +122,32 @@ class AsynchronousServer(Rule):
             if message.kind in (MODEL, MODEL_REQUEST) and self.overlay.is_hub():
                 if message.kind == MODEL:
                     self._use(tick, message)
-                answers.append(
-                    Message(
-                        GLOBAL_MODEL,
-                        self.node,
-                        message.source,
-                        message.cycle,
-                        tick,
-                        self.model,
-                        self.version,
-                    )
-                )
+                answers.append(self._answer(tick, message))
             elif (
                 message.kind == GLOBAL_MODEL and self.wake != NEVER and message.cycle == self._cycle
             ):
                 self.wake = NEVER
-                if self.average.takes(message.payload):
-                    self.model, self.version = message.payload, message.number
-                    self.record_update(tick, self._cycle, [message])
-                    self.record_discarded(tick)
+                answers += self._adopt(tick, message)
         return answers
+
+    def _answer(self, tick: int, message: Message) -> Message:
+        """Server: return its model for a client. A drawn client gets it only before its training."""
+        model = None if self.server_draws and message.kind == MODEL else self.model
+        head = self.node, message.source, message.cycle, tick
+        return Message(GLOBAL_MODEL, *head, model, self.version)
+
+    def _adopt(self, tick: int, answer: Message) -> list[Action]:
+        """Client: continue from the server's model. A drawn client trains from it at once."""
+        if answer.payload is None or not self.average.takes(answer.payload):
+            return []
+        self.model, self.version = answer.payload, answer.number
+        self.record_update(tick, self._cycle, [answer])
+        self.record_discarded(tick)
+        if not (self.server_draws and self.may_train()):
+            return []
+        self.note_training()
+        self.start = self.model
+        return [Train(self.model)]
 
     def _use(self, tick: int, message: Message) -> None:
         """Server: take the vector of a MODEL, unless the average refuses it."""

@@ -2,8 +2,9 @@
 
 **Participation.** In each round only a random share C of the clients trains. Source: McMahan et al.
 2017, algorithm 1: m <- max(C K, 1), S_t <- a random set of m clients. C K is rounded down. Other
-clients neither train nor send a model, but receive models as usual. Without hubs, all nodes count
-as clients.
+clients neither train nor send a model. A fixed server or its standby sends them none either
+(heal/drawn_rounds.py); from elected hubs and from neighbours they receive models as usual. Without
+hubs, all nodes count as clients.
 
 **Fanout** is the number s of hubs or peers that a node sends its model to.
 
@@ -23,7 +24,7 @@ from healmpi.settings import option
 from healmpi.state import Configured
 
 MODEL_REQUEST = kind("model_request")
-"""Request for the new global model, from a client that does not take part in this round."""
+"""Request for the global model, from a client that sends no model with it."""
 
 OPTION = "participation"
 
@@ -49,6 +50,12 @@ def participation_of(settings: Any) -> float:
     return (
         float(getattr(settings, OPTION)) if item is not None and item.metadata.get("draws") else 1.0
     )
+
+
+def number_drawn(share: float, clients: int) -> int:
+    """Return m, the number of clients that take part in a round."""
+    # The small number corrects rounding errors: 0.29 * 100 is a little less than 29.
+    return max(1, math.floor(share * clients + 1e-9))
 
 
 class Draw(Configured):
@@ -82,6 +89,12 @@ class Draw(Configured):
         hubs_before = sum(place < mine for place in passed)
         return 0 <= mine < self._count(len(self._able) - len(passed)) + hubs_before
 
+    def participants(self, cycle: int, hubs: Collection[int] = ()) -> list[int]:
+        """Return all nodes that take part, ascending. hubs: nodes that are no clients."""
+        places = self._places_in(cycle)
+        clients = [node for node in self._able.tolist() if node not in hubs]
+        return sorted(sorted(clients, key=places.__getitem__)[: self._count(len(clients))])
+
     def share(self, cycle: int, hubs: Collection[int] = ()) -> float:
         """Return |S| / N, the share of clients that take part after C K is rounded down."""
         places = self._places_in(cycle)
@@ -93,8 +106,7 @@ class Draw(Configured):
         return {places[hub % self._nodes] for hub in hubs} - {-1}
 
     def _count(self, clients: int) -> int:
-        # The small number corrects rounding errors: 0.29 * 100 is a little less than 29.
-        return max(1, math.floor(self._share * clients + 1e-9))
+        return number_drawn(self._share, clients)
 
     def _places_in(self, cycle: int) -> list[int]:
         """Return each node's position in the order of eligible nodes; -1: not eligible."""

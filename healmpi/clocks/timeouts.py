@@ -30,6 +30,7 @@ import math
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
+from healmpi.algorithms.participation import number_drawn
 from healmpi.clocks.load import Load
 from healmpi.clocks.period import (
     check_period,
@@ -183,7 +184,7 @@ def durations_of(
 
 def _network_pace(config: Config, links: Links | None, load: Load) -> Pace:
     """How long nodes wait for messages, given how many of the rule's models share a link."""
-    chosen, nodes = config.chosen, config.run.nodes
+    chosen, nodes = config.chosen, _served(config)
     if links is None:
         return Pace(asynchronous=True)
     hop, fanout = links.longest(), _fanout(chosen)
@@ -207,7 +208,7 @@ def _for_slow_hubs(config: Config, links: Links, load: Load, pace: Pace) -> Pace
     if config.network.server_mbit and config.chosen.has_servers:
         return pace
     up, down = links.slowest(load.largest, topology.servers if isinstance(topology, Graph) else ())
-    clients = config.run.nodes * _fanout(config.chosen) / max(1, topology.hubs_wanted)
+    clients = _served(config) * _fanout(config.chosen) / max(1, topology.hubs_wanted)
     # In a race of seconds, hubs that can be replaced do not wait for the slowest possible downlink.
     is_patient = topology.static or not config.run.seconds
     if elects_hubs(config.chosen) and is_patient:
@@ -238,9 +239,19 @@ def _in_real_time(config: Config, pace: Pace, needs: Needs, hosted: int) -> Pace
         LEAST_SLACK, usual, STEPS_OF_SLACK * needs.step, 2 * answering
     )
     # The nodes of a rank share its link. If it hosts all hubs, all models cross that link.
-    models = _fanout(chosen) * (config.run.nodes if chosen.rule.needs == HUBS else hosted)
+    models = _fanout(chosen) * (_served(config) if chosen.rule.needs == HUBS else hosted)
     pace = pace.longer(slack + way_of(needs.round_trip), models * needs.transfer)
     return pace._replace(work=max(pace.work, needs.work))
+
+
+def _served(config: Config) -> int:
+    """Number of nodes for which all hubs or servers together must allow time in a round."""
+    chosen, nodes = config.chosen, config.run.nodes
+    if not chosen.server_begins_rounds:
+        return nodes
+    # Any one server may have all drawn clients, and a standby.
+    servers = chosen.topology.hubs_wanted
+    return min(nodes, servers * (number_drawn(chosen.participation, nodes - servers) + 1))
 
 
 def _fanout(chosen: Chosen) -> int:

@@ -126,6 +126,8 @@ class Driver(ABC):
         """Carry out an action that is not communication."""
         if isinstance(action, Train):
             node.training = True
+            if self._is_timed and self._config.chosen.server_draws:
+                self._recorder.times.at_work.add(node.id)  # it was idle until it was drawn
             if self._is_private:
                 self._recorder.begins_training(node.id)
             incarnation = self._population.incarnation[node.id]

@@ -220,7 +220,10 @@ class EndOfCycle(ABC):
         for node in self._sample(cycle):
             if node.is_hub and self._learner.lacks_local_values(node.id):
                 continue
-            if (model := node.model) is not None:
+            if (of_server := self._population.served.for_client(node)) is not None:
+                held = whole(node.id, of_server)
+                found[node.id] = held, held
+            elif (model := node.model) is not None:
                 average = lineages[node.id].averaged_model(model, node.updated_in)
                 held = whole(node.id, model)
                 found[node.id] = held, held if average is model else whole(node.id, average)

@@ -138,6 +138,7 @@ class Host(ABC):
             # 5. Save the state, or stop, if the first rank has decided so.
             self.end_of_cycle.tail_s += self._save_or_stop(cycle)
         self._guard.fail_together()
+        self.population.gather_servers_models()
 
     def finish(self) -> None:
         """Complete all open communication and release its resources."""

@@ -50,6 +50,7 @@ class JointEndOfCycle(EndOfCycle):
 
     def _measure(self, cycle: int, evaluates: bool) -> None:
         if evaluates:
+            self._population.gather_servers_models()
             models = self._guard.value(lambda: self._models(cycle), Models())
             self._share([models])
             self._guard(lambda: self._evaluate_models(models, self._recorder.evaluations))
@@ -74,9 +75,9 @@ class JointEndOfCycle(EndOfCycle):
             recorder.measures |= self._global_models.columns(transport.allgather)
         if evaluates:
             models = {
-                recorder.index(node.id): node.model
+                recorder.index(node.id): model
                 for node in self._population.standing()
-                if node.model is not None
+                if (model := self._population.served.model_of(node)) is not None
             }
             found = np.full(len(self._population.hosted), np.nan, np.float32)
             size = self._learner.size

@@ -11,11 +11,13 @@ from healmpi.algorithms.ask_for_model import Asker, AskingNode
 from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.codecs.codec import FEW_BITS, NONE, TOPK, Codec
 from healmpi.algorithms.codecs.common_model import CommonModel
+from healmpi.algorithms.codecs.drawn_clients import ForDrawnClients
 from healmpi.algorithms.codecs.steps import LargestChanges, RoundedChanges, StepFormat
 from healmpi.algorithms.codecs.whole_models import rounding
 from healmpi.algorithms.participation import Draw
 from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, REALTIME
+from healmpi.engine.servers_models import ServersModels
 from healmpi.faults.boundary import FaultBoundary
 from healmpi.faults.kinds import ASK, RANDOM, TRAIN
 from healmpi.faults.node_ids import KnownIds
@@ -40,6 +42,7 @@ class Population:
     incarnation: how often each node of the run was replaced
     sends_updates: whether the rule sends updates, or parts of models, instead of models
     lineages: what becomes of the training of each node; empty without learning
+    served: the servers' models as they were last gathered, if servers draw their clients
     """
 
     def __init__(
@@ -62,6 +65,7 @@ class Population:
         counts_steps = config.clock.kind != REALTIME  # where ranks do not meet after a cycle
         self.lineages = {node: Lineage(counts_steps) for node in hosted if learner is not None}
         self.nodes = {node: self._first(node) for node in hosted}
+        self.served = ServersModels({})
 
     def _codec(self) -> Codec | None:
         settings = self._config.rule
@@ -76,7 +80,8 @@ class Population:
         else:
             vectors = len(self._config.chosen.rule.message_vectors)
             return rounding(settings.codec, size, buffers, vectors)
-        return CommonModel(size, step_format, lambda node: self.nodes[node].model, buffers)
+        kind = ForDrawnClients if self._config.chosen.server_draws else CommonModel
+        return kind(size, step_format, lambda node: self.nodes[node].model, buffers)
 
     def unpacked(self, node: int, event: Event) -> Event:
         """Return the event with the models of its messages unpacked."""
@@ -175,6 +180,7 @@ class Population:
             id_limit=self.ids.limit,
             first_cycle=max(1, cycle),
             steps=steps,
+            server_draws=chosen.server_draws,
         )
         if not chosen.restarts_ask:
             return Node(node, overlay, chosen.rule(setup), pace)
@@ -229,6 +235,19 @@ class Population:
             self.nodes[node].restart()
             if self.codec is not None:
                 self.codec.forget(node)
+
+    def servers_models(self) -> dict[int, np.ndarray]:
+        """The global models of this rank's servers, by node, also of those that have crashed."""
+        return {
+            node.id: self.lineages[node.id].averaged_model(node.model, node.updated_in)
+            for node in self.nodes.values()
+            if node.is_hub and node.model is not None
+        }
+
+    def gather_servers_models(self) -> None:
+        """Renew `served`, if servers draw their clients. Called on all ranks together."""
+        if self._config.chosen.server_draws:
+            self.served = ServersModels.joined(self._transport.allgather(self.servers_models()))
 
     def is_anybody_asking(self) -> bool:
         """Whether a live node of this rank has restarted or joined, and has no model yet."""
@@ -288,7 +307,9 @@ class Population:
 
     def _models(self) -> list[np.ndarray]:
         """The models of these nodes; empty without learning."""
-        models, learner = {node: self.nodes[node].model for node in self.hosted}, self._learner
+        learner = self._learner
+        models = {node: self.nodes[node].model for node in self.hosted}
+        models |= {node.id: self.served.model_of(node) for node in self.standing()}
         return [
             learner.completed(learner.whole(node, model))
             for node, model in models.items()

@@ -89,6 +89,8 @@ class GlobalModels:
         """The columns `models_averaged` and `global_share`. Called on all ranks together."""
         config, hosted = self._context.config, self._context.population.hosted
         rounds = {node: one for part in allgather(self._rounds()) for node, one in part.items()}
+        if config.chosen.server_draws:
+            rounds |= _of_drawn_clients(rounds)
         nodes, averaged = config.run.nodes, np.zeros(len(hosted), np.int32)
         known: dict[tuple[tuple[int, int], ...], np.ndarray] = {}
         for hubs in sorted({one.hubs for one in rounds.values() if one.hubs}):
@@ -127,6 +129,19 @@ class GlobalModels:
             counts = 0 if record.sent is None else record.counts
             found[node] = Round(counts, places_of(record.contributors), hubs, sources, is_own)
         return found
+
+
+def _of_drawn_clients(rounds: Mapping[int, Round]) -> dict[int, Round]:
+    """The rounds of the clients in global models, where a server draws them.
+
+    Such a client gets no answer, but it does not keep its noisy model either.
+    """
+    return {
+        client: rounds[client]._replace(sources=(server,), has_own_noise=True)
+        for server, of_server in rounds.items()
+        for client in of_server.contributors
+        if client != server and of_server.hubs
+    }
 
 
 def _weights(

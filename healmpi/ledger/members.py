@@ -13,6 +13,9 @@ proof. So a run in which no node is dropped has the same messages and bits as wi
 A node reads only records that were written before a message that it has received was sent, or
 before the current cycle. So its results do not depend on how far other ranks have got.
 
+A server that draws its clients signs a global model when it sends it, in a later round. A new server
+passes on a model that it has not computed, and clients then check the record of the one that has.
+
 A hub signs a group's average only after recomputing it. If inputs cannot be fetched, a check rejects
 the model but drops nobody. Byzantine nodes sign what they send, and neither check nor pass on proofs.
 
@@ -36,7 +39,7 @@ from healmpi import streams
 from healmpi.algorithms.heal.exchange import HUB_AVERAGE
 from healmpi.algorithms.heal.hub_averaging import Used
 from healmpi.algorithms.heal.recording import Averaging
-from healmpi.algorithms.heal.roles import GLOBAL_MODEL
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL, STANDBY_MODEL
 from healmpi.algorithms.heal.rule import Heal
 from healmpi.algorithms.heal.settings import HEAVIEST
 from healmpi.algorithms.records import same
@@ -51,7 +54,12 @@ from healmpi.node import Action, EnterGroup, Event, GroupAveraged, Node, Step
 from healmpi.state import Stateful
 from healmpi.transport.interface import Facts
 
-STEP_OF: dict[int, str] = {MODEL: TRAINED, HUB_AVERAGE: AVERAGED, GLOBAL_MODEL: ANSWERED}
+STEP_OF: dict[int, str] = {
+    MODEL: TRAINED,
+    HUB_AVERAGE: AVERAGED,
+    GLOBAL_MODEL: ANSWERED,
+    STANDBY_MODEL: ANSWERED,
+}
 """The step whose output a message carries."""
 
 STRANGERS = 10
@@ -73,7 +81,11 @@ class Member(Stateful):
     - told_in: the last cycle in which it has repeated its proofs
     - collected: cycle, inputs and weight of its last average of clients
     - group: epoch of the hub group that it has entered last, the tick, and the members' weights
+    - agreed: as a server that draws its clients, the cycle and inputs of its global model; None: it
+      has not computed that model
     """
+
+    agreed: tuple[int, list[tuple[Any, ...]]] | None = None
 
     def __init__(self, seed: int, node: int, incarnation: int):
         self.incarnation = incarnation
@@ -223,6 +235,14 @@ class Members:
             self._sign_average(node, tick, entry.vector, weight, entry.epoch)
 
     def _sign_answer(self, node: int, tick: int, vector: np.ndarray) -> None:
+        draws = self._config.chosen.server_draws
+        agreed = self._member(node).agreed if draws else self._agreed(node, tick)
+        if agreed is not None:
+            cycle, inputs = agreed
+            self._publish(node, tick, ANSWERED, cycle, inputs, vector, 1)
+
+    def _agreed(self, node: int, tick: int) -> tuple[int, list[tuple[Any, ...]]]:
+        """The cycle and the inputs of the global model that the current event has completed."""
         assert self._combined is not None
         _, cycle, used, _ = self._combined
         inputs = self._of_group
@@ -235,7 +255,7 @@ class Members:
                 else:
                     source = self._source(AVERAGED, (hub, its_cycle, average, weight))
                 inputs.append(source.as_input(weight))
-        self._publish(node, tick, ANSWERED, cycle, inputs, vector, 1)
+        return cycle, [tuple(one) for one in inputs]
 
     def _signed(
         self, node: int, step: str, cycle: int, vector: np.ndarray, weight: int
@@ -364,20 +384,38 @@ class Members:
         step = STEP_OF[message.kind]
         wanted = step, message.tick, self._name(message.payload), _weight(message)
         # Without common cycles an answer has the cycle of its client, not that of the hub.
-        any_cycle = step == ANSWERED and not self._run.lockstep
-        try:
-            record = self._fetch(
-                message.source,
-                lambda one: (
-                    (one.step, one.tick, one.model, one.weight) == wanted
-                    and (any_cycle or one.cycle == message.cycle)
-                    and self._is_current(one, message.tick)
-                ),
+        is_for_drawn = step == ANSWERED and self._config.chosen.server_draws
+        any_cycle = is_for_drawn or (step == ANSWERED and not self._run.lockstep)
+
+        def fits(one: Record) -> bool:
+            return (
+                (one.step, one.tick, one.model, one.weight) == wanted
+                and (any_cycle or one.cycle == message.cycle)
+                and self._is_current(one, message.tick)
             )
+
+        try:
+            if is_for_drawn and self._search(message.source, fits) is None:
+                record = self._earlier_answer(message)
+            else:
+                record = self._fetch(message.source, fits)
             return step != ANSWERED or self._accepts_answer(message.target, record)
         except Damaged:
             self._facts.add("models_unproven")
             return False
+
+    def _earlier_answer(self, message: Message) -> Record:
+        """Fetch the record of a global model that a new server passes on. Raises Damaged."""
+        model = self._name(message.payload)
+
+        def fits(one: Record) -> bool:
+            return (one.step, one.model) == (ANSWERED, model) and one.tick < message.tick
+
+        for node in range(self._run.nodes):
+            self._current(node)  # so that all ranks find the same one of several records
+            with contextlib.suppress(Damaged):
+                return self._fetch(node, fits)
+        raise Damaged("no server has signed the global model")
 
     def _accepts_answer(self, node: int, record: Record) -> bool:
         """Keep the receipt of a global model, and check some. Raises Damaged."""
@@ -457,7 +495,18 @@ class Members:
                     self._note_collected(node.id, tick, one)
             else:
                 self._combined = one
+        if self._config.chosen.server_draws:
+            self._note_agreed(node, tick)
         return self._spread(node, tick) if self.has_dropped and tick + 1 < last_tick else []
+
+    def _note_agreed(self, node: Node, tick: int) -> None:
+        """Keep the inputs of a server's global model until it sends that model."""
+        member = self._member(node.id)
+        if not cast(Heal, node.rule).has_own_average:
+            member.agreed = None
+        elif self._combined is not None:
+            with self._timed():
+                member.agreed = self._agreed(node.id, tick)
 
     def _note_collected(self, node: int, tick: int, averaging: Averaging) -> None:
         inputs = []
@@ -565,4 +614,6 @@ class Members:
 
 def _weight(message: Message) -> int:
     """The weight that a message claims for its model."""
+    if STEP_OF[message.kind] == ANSWERED:
+        return 1
     return message.number if message.kind == HUB_AVERAGE else min(message.number, HEAVIEST) or 1

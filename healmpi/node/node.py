@@ -187,7 +187,9 @@ class Node(Stateful):
         offsets, self._learns = self.overlay.offsets, learn and self.rule is not None
         self._offset, self._step_at, self._round = len(offsets), NEVER, NEVER
         rule = self.rule
-        if learn and rule is not None and rule.follows_rounds:
+        if learn and rule is not None and rule.server_draws:
+            rule.has_trained = False
+        if learn and rule is not None and (rule.follows_rounds or rule.server_draws):
             rule.busy = self.training
             rule.begin_cycle(self._cycle)
         if offsets and not stepped and not (self._learns and self._has_graph_for_each_round()):

@@ -76,6 +76,10 @@ class Overlay(Stateful):
         """Return the number of clients if this node is a fixed server, otherwise 0."""
         return 0
 
+    def standby(self) -> int | None:
+        """Return the client that is to keep a copy of this server's model, if it has standbys."""
+        return None
+
     def peers(self) -> tuple[int, ...]:
         """Return the ids that the node can exchange models with, without itself."""
         return self.view

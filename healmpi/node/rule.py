@@ -55,6 +55,7 @@ class Setup(NamedTuple):
     - capacities: the true rates of all links, and who accepts no connections
     - id_limit: all ids are below it. Under true churn it is larger than `nodes`; 0: the same
     - steps: number of optimizer steps in a training of the node; 0: unknown
+    - server_draws: whether only the drawn clients get the global model, see `Rule.drawn_rounds`
     """
 
     node: int
@@ -79,6 +80,21 @@ class Setup(NamedTuple):
     id_limit: int = 0
     first_cycle: int = 1
     steps: int = 0
+    server_draws: bool = False
+
+
+class DrawnRounds(NamedTuple):
+    """What a rule needs for rounds in which only the drawn clients get the server's model.
+
+    - kinds: further kinds of messages
+    - ticks: by how many ticks a round is longer
+    - by_server: whether the server begins each round. Then only one round's models are under way,
+      and a newcomer gets the global model when it needs it. Otherwise drawn clients request it
+    """
+
+    kinds: tuple[Kind, ...]
+    ticks: int
+    by_server: bool
 
 
 class Rule(Stateful):
@@ -124,6 +140,7 @@ class Rule(Stateful):
     - wake: the next tick in which it must be called
     - updated_in: the last cycle in which it used models of others
     - trains_as_hub: a hub can begin a round while its last training continues; `busy` is then True
+    - server_draws: see `Setup`. A message can then start a training, if `may_train` allows it
     - record: what the node did in a round, for the audit (algorithms/records.py), or None
     """
 
@@ -156,6 +173,8 @@ class Rule(Stateful):
     wake: int = NEVER
     trains_as_hub: bool = False
     busy: bool = False
+    server_draws: bool = False
+    has_trained: bool = True  # in this cycle; kept only with `server_draws`
     updated_in: int | None = None
     record: Any = None
     _participants: Any = None
@@ -171,6 +190,8 @@ class Rule(Stateful):
         self.rng, self.average, self.pace = setup.rng, setup.average, setup.pace
         if setup.draw is not None:
             self._participants = setup.draw
+        if setup.server_draws:
+            self.server_draws = True
         if setup.lineage is not None:
             self._lineage = setup.lineage
         # For each used model, its age in ticks and in cycles. Emptied by `Node.take_ages`.
@@ -220,6 +241,11 @@ class Rule(Stateful):
         return False
 
     @classmethod
+    def drawn_rounds(cls, topology: Any) -> DrawnRounds | None:
+        """Return what `rule.server_draws` needs on a topology with servers; None: it has no effect."""
+        return None
+
+    @classmethod
     def round_ticks(cls, settings: Any) -> int:
         """Return the number of ticks from the start of a round to its last messages."""
         return cls.ticks
@@ -240,7 +266,10 @@ class Rule(Stateful):
         self.pace = pace
 
     def begin_cycle(self, cycle: int) -> None:
-        """Note that a cycle has begun, before the overlay's step. Only with `follows_rounds`."""
+        """Note that a cycle has begun, before the overlay's step.
+
+        Called only with `follows_rounds` or `server_draws`.
+        """
 
     def number_round(self, tick: int) -> int:
         """Number the self-timed round that is about to begin. Only the node calls this."""
@@ -333,6 +362,15 @@ class Rule(Stateful):
             self.node, cycle, self.known_hubs()
         )
 
+    def may_train(self) -> bool:
+        """With `server_draws`: whether a training can begin now. A node trains once in a cycle."""
+        return not (self.busy or self.has_trained)
+
+    def note_training(self) -> None:
+        """With `server_draws`: note that a training begins."""
+        self.busy = True
+        self.has_trained = True
+
     def known_hubs(self) -> Sequence[int]:
         """Return the hubs or servers that the node knows, if the rule uses any."""
         return self.overlay.hubs() if self.needs == HUBS else ()
@@ -345,6 +383,8 @@ class Rule(Stateful):
         """Record the end of a training, and call `trained`. Only the host calls this."""
         if self._lineage is not None:
             self._lineage.trained(self.model, self.updated_in, event.tick, event.steps)
+        if self.server_draws:
+            self.busy = False
         return self.trained(event)
 
     def record_shared(self, tick: int) -> None:

@@ -76,6 +76,9 @@ class StandbyNode(Overlay):
     kinds: ClassVar[frozenset[Kind]] = frozenset(KINDS)
     head_start: ClassVar[int] = 1  # clients wait for the heartbeat
 
+    _first_client: int | None = None
+    """The lowest id that has reported to this server in the last cycle."""
+
     def __init__(self, start: Start, nodes: int):
         self.node = start.node
         self._nodes = nodes
@@ -104,6 +107,11 @@ class StandbyNode(Overlay):
 
     def followers(self) -> int:
         return self._nodes - 1 if self.is_hub() else 0
+
+    def standby(self) -> int | None:
+        if self._first_client is None:
+            return min(self._clients, default=None)
+        return self._first_client
 
     def has_all(self) -> bool:
         return self.server in self._heard
@@ -148,6 +156,7 @@ class StandbyNode(Overlay):
             self._follow(None if self.is_hub() else self.server)
         self._last_cycle = cycle
         clients = len(self._clients)
+        self._first_client = min(self._clients, default=None)
         self._clients = set()
         if self.is_hub() and self._heard:
             # A rival was heard after the last step. Both compare the numbers that they have sent.

@@ -274,10 +274,14 @@ BY_NAME = {option.name: option for option in OPTIONS}
 
 WHOLE_SECTIONS = [option.title for option in OPTIONS if option.field == "*"]
 
+ONLY_OF_RUNS = ("rule.server_draws",)
+"""Options in these sections that a Peer does not take."""
+
 
 def has_effect(title: str, name: str) -> bool:
     """Whether a Peer takes this option."""
-    return title in WHOLE_SECTIONS or f"{title}.{name}" in BY_NAME
+    option = f"{title}.{name}"
+    return (title in WHOLE_SECTIONS or option in BY_NAME) and option not in ONLY_OF_RUNS
 
 
 def taken_names() -> list[str]:

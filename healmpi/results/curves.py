@@ -136,10 +136,13 @@ def kept_share(steps: Any, config: Mapping[str, Any]) -> float:
 class Averages:
     """Counts, block by block, the cycles in which a node has averaged.
 
+    - server_draws: whether only servers count, since their clients get a model only to train it
+
     count: the mean over the live nodes
     """
 
-    def __init__(self, nodes: int):
+    def __init__(self, nodes: int, server_draws: bool = False):
+        self._server_draws = server_draws
         self.count = 0.0
         self._staleness = np.full((1, nodes), -1)
 
@@ -149,7 +152,10 @@ class Averages:
         staleness = np.concatenate([self._staleness, block["staleness"]])
         before, now, self._staleness = staleness[:-1], staleness[1:], staleness[-1:]
         has_averaged = (now >= 0) & ((before < 0) | (now <= before))
-        self.count += float(np.nansum(OverNodes(has_averaged, block["alive"] != 0).mean))
+        counted = block["alive"] != 0
+        if self._server_draws:
+            counted &= block["is_hub"] != 0
+        self.count += float(np.nansum(OverNodes(has_averaged, counted).mean))
 
 
 def period_of(times: np.ndarray) -> float:

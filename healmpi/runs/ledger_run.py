@@ -32,8 +32,9 @@ def estimate_bytes(config: Config, floats: int, cycles: int) -> tuple[int, int]:
     trained, of_hubs = clients * config.chosen.participation, hubs * settings.hubs_train
     # Each hub signs the average of its clients, and that of all hubs.
     signed = trained + of_hubs + 2 * hubs
-    # Clients that sit out a round get the answers too, and name them in their next record.
-    inputs = (trained + clients) * asked + of_hubs + hubs * hubs
+    # A client names the answers that it has received in its next record.
+    answered = trained if config.chosen.server_draws else clients
+    inputs = (trained + answered) * asked + of_hubs + hubs * hubs
     return (
         round(cycles * signed * (blocks.CID_BYTES + 4 * floats)),
         round(cycles * (signed * RECORD_BYTES + inputs * INPUT_BYTES)),

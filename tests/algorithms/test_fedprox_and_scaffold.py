@@ -166,10 +166,7 @@ def test_scaffold_with_some_clients_is_the_published_algorithm():
         and run.complaints == []
         and run.host.end_of_cycle.audited
     )
-    assert (
-        all(np.allclose(held[node].common, c, atol=1e-5) for node in range(6))
-        and np.abs(c).max() > 1e-3
-    )
+    assert np.allclose(held[0].common, c, atol=1e-5) and np.abs(c).max() > 1e-3
     assert all(np.allclose(held[node].own, own[node], atol=1e-4) for node in own)
     assert np.allclose(c, np.mean(list(own.values()), axis=0), atol=1e-6)
 

@@ -82,16 +82,16 @@ def test_hubs_and_crashed_nodes_are_not_sampled():
 
 
 def test_each_round_has_a_client_despite_crashes():
-    """Newcomers are not sampled in their first cycle, since they must get the global model
-    first.
-    """
-    plan = "faults.plan=[{cycle = 3, fraction = 0.6}, {kind = 'churn', cycle = 4, last_cycle = 30, fraction = 0.3}]"
+    """Newcomers are not sampled in their first cycle."""
+    plan = (
+        "faults.plan=[{cycle = 3, fraction = 0.6, spare_hubs = true}, "
+        "{kind = 'churn', cycle = 4, last_cycle = 30, fraction = 0.3, spare_hubs = true}]"
+    )
     run = simulate(
         *SMALL,
         "run.nodes=13",
         "run.cycles=30",
         "run.algorithm=federated",
-        "faults.spare_hubs=true",
         "rule.participation=0.1",
         plan,
     )
@@ -154,22 +154,15 @@ def test_fedasync_includes_the_models_of_the_sampled_clients():
     run = simulate(
         *SMALL, "run.nodes=9", "run.cycles=5", "run.algorithm=fedasync", "rule.participation=0.3"
     )
-    model, version = run.learner.initial(0), 0
-    held = dict.fromkeys(range(1, 9), (model, version))
+    model = run.learner.initial(0)
     for cycle, part in enumerate(senders(run), 1):
         assert len(part) == 2
-        for node in range(1, 9):
-            if node in part:
-                alpha = 0.6 * (1 + version - held[node][1]) ** -0.5
-                model, version = (
-                    (1 - alpha) * model + alpha * trained(run, cycle, node, held[node][0]),
-                    version + 1,
-                )
-            held[node] = model, version
-    assert (
-        all(np.allclose(run.nodes[node].model, held[node][0], atol=1e-6) for node in held)
-        and run.complaints == []
-    )
+        sent = model
+        for staleness, node in enumerate(part):
+            alpha = 0.6 * (1 + staleness) ** -0.5
+            model = (1 - alpha) * model + alpha * trained(run, cycle, node, sent)
+    assert np.allclose(run.host.population.models(), [model] * 9, atol=1e-6)
+    assert run.complaints == []
 
 
 class NoParticipation:
@@ -276,9 +269,11 @@ def test_a_server_waits_only_for_sampled_clients():
     for cycle, part in enumerate(senders(run)):
         assert len(part) == 2
         ends = run.rows[cycle].simulated["end_s"] - 9 * cycle
-        assert ends == pytest.approx(max(needs[node] for node in part) + 0.015, abs=0.01), (
+        assert ends[0] == pytest.approx(max(needs[node] for node in part) + 0.02, abs=0.001), (
             "the server waits only for the sampled clients and two latencies"
         )
+        for node in range(1, 11):
+            assert ends[node] == pytest.approx(needs[node] + 0.01 if node in part else 0, abs=0.001)
     assert max(needs.values()) > 2 * min(needs.values())
 
 

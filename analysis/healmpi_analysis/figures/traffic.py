@@ -20,7 +20,7 @@ FAMILIES = {
     "overlay": ("cache_request", "cache_reply", "backward_request", "backward_reply", "hubs_request", "hubs_reply",
                 "news_request", "news_reply"),
     "models": ("model",),
-    "global models": ("global_model",),
+    "global models": ("global_model", "standby_model"),
     "agreement of hubs": ("group_propose", "group_promise", "group_commit"),
     "averaging among hubs": ("group_reduction",),
 }

@@ -79,7 +79,10 @@ class Memory(Stateful):
     - left: l, the changes that the last answers have left out, if this node made the newest version
     - asked: client -> checksum of its phi
     - group: the hubs that have the newest version, if this node made it as a hub
+    - rounded_from: checksum of the model that `whole` stands for, see drawn_clients.py
     """
+
+    rounded_from: int = -1
 
     unsaved: ClassVar[frozenset[str]] = frozenset(("asked",))
     not_owned: ClassVar[frozenset[str]] = frozenset()
@@ -159,6 +162,12 @@ class CommonModel(Codec):
     def _memory(self, node: int) -> Memory:
         return self._memories.get(node) or self._memories.setdefault(node, Memory())
 
+    def _pack_whole(self, model: np.ndarray) -> np.ndarray:
+        return self._format.pack_whole(model)
+
+    def _unpack_whole(self, packed: np.ndarray) -> np.ndarray:
+        return self._format.unpack_whole(packed)
+
     # Sending.
 
     def encode(self, node: int, actions: Sequence[Action]) -> list[Action]:
@@ -224,7 +233,7 @@ class CommonModel(Codec):
         memory.unanswered += 1
         check, reference, _ = memory.versions[-1] if memory.versions else (0, model, None)
         if not memory.settled or memory.unanswered > PATIENCE or not is_finite(model):
-            return self._smaller(_joined(check + WHOLE, [self._format.pack_whole(model)]), model)
+            return self._smaller(joined(check + WHOLE, [self._pack_whole(model)]), model)
         error = self._difference(reference, model)
         if memory.error is not None:
             error += self._format.decay * memory.error
@@ -232,7 +241,7 @@ class CommonModel(Codec):
         if len(step) + 1 >= self._size:
             return model
         memory.rest = error
-        return _joined(check, [step])
+        return joined(check, [step])
 
     def _smaller(self, packed: np.ndarray, model: np.ndarray) -> np.ndarray:
         """Return the packed message if it is smaller than the model, otherwise the model."""
@@ -252,8 +261,8 @@ class CommonModel(Codec):
             model = self._after(before, step)
             memory.left = left
         else:
-            memory.left, whole = None, self._format.pack_whole(model)
-            model = self._format.unpack_whole(whole)
+            memory.left, whole = None, self._pack_whole(model)
+            model = self._unpack_whole(whole)
         model.flags.writeable = False
         memory.take(model, step, whole, settled=continues)
         memory.group = members
@@ -265,13 +274,13 @@ class CommonModel(Codec):
         """
         model = memory.versions[-1][1]
         if memory.whole is not None:
-            return self._smaller(_joined(WHOLE, [memory.whole]), model)
+            return self._smaller(joined(WHOLE, [memory.whole]), model)
         place = memory.find(since)
         steps = [step for _, _, step in memory.versions[place + 1 :]]
         known = [step for step in steps if step is not None]
         if place < 0 or len(known) < len(steps):
             return model
-        return self._smaller(_joined(since, known), model)
+        return self._smaller(joined(since, known), model)
 
     # Receiving.
 
@@ -286,7 +295,7 @@ class CommonModel(Codec):
                 vector = self._read(memory, message)
                 if numbered(message.kind).serves == CLIENTS:
                     if vector is not None:
-                        memory.take(vector, settled=not self._is_whole(payload))
+                        memory.take(vector, settled=self._is_settled(payload))
                         memory.group = ()
                 elif len(payload) == self._size:
                     memory.asked.pop(source, None)
@@ -295,6 +304,10 @@ class CommonModel(Codec):
                 message = message._replace(payload=vector)
             found.append(message)
         return found
+
+    def _is_settled(self, payload: np.ndarray) -> bool:
+        """Whether all hubs have the global model of this message, see `Memory.settled`."""
+        return not self._is_whole(payload)
 
     def _is_whole(self, payload: np.ndarray) -> bool:
         """Whether a message has a packed whole model."""
@@ -315,9 +328,7 @@ class CommonModel(Codec):
         if len(payload) == self._size:
             return payload
         if self._is_whole(payload):
-            return self._unpacked(
-                message, None, lambda packed: self._format.unpack_whole(packed[1:])
-            )
+            return self._unpacked(message, None, lambda packed: self._unpack_whole(packed[1:]))
         place = memory.find(_check_of(payload))
         if place < 0:
             return None
@@ -340,7 +351,7 @@ class CommonModel(Codec):
         ]
 
 
-def _joined(check: int, steps: Sequence[np.ndarray]) -> np.ndarray:
+def joined(check: int, steps: Sequence[np.ndarray]) -> np.ndarray:
     """A packed message: the checksum of the version before the first step, then the steps."""
     return np.concatenate([np.array([check], np.uint32).view(np.float32), *steps])
 

@@ -13,8 +13,8 @@ global model. A hub waits up to a round for other hubs. With `trains_on` it wait
 begin together: if `clock.phases` is 'common', and the period covers a round and three overlay
 steps.
 
-With `participation`, a server knows its clients, and averages once all have sent. Elevator's hubs
-do not know who will contact them, so they wait until their deadline.
+With `participation`, Elevator's hubs do not know who will contact them, so they wait until their
+deadline. A server draws its clients itself: see drawn_rounds.py.
 
 With `weighting = 'samples'` a model counts with all samples of its node, even if the training has
 used fewer.
@@ -195,23 +195,29 @@ class Hub(Part):
         return self._agree(tick, hubs.begin(tick, self._cycle, average, weight, self._vector_size))
 
     def _finish(self, tick: int) -> list[Action]:
-        """Keep the global model, and send it to clients that have sent a model or a request.
-
-        If there is no global model, only clients that would otherwise face a long wait get an
-        (empty) answer.
-        """
+        """End the round: keep the global model, if there is one, and answer the clients."""
         rule = self._rule
         result = self.agreement.result
         rule.phase = Phase.IDLE
         rule.wake = NEVER
         self._recorder.agreed(self._cycle, self.agreement)
+        if result is not None:
+            self._keep(tick, result, self._models.pop(rule.node, None))
+            self.agreement.release()
+        return self._answer(tick, result)
+
+    def _answer(self, tick: int, result: np.ndarray | None) -> list[Action]:
+        """Send the global model to the clients that have sent a model or a request.
+
+        If there is no global model, only clients that would otherwise face a long wait get an
+        (empty) answer.
+        """
+        rule = self._rule
         if result is None:
             if rule.pace.in_step:
                 return []
             requests = [message for message in self._models.values() if message.payload is None]
             return [self._empty_answer(tick, request) for request in requests]
-        self._keep(tick, result, self._models.pop(rule.node, None))
-        self.agreement.release()
         # An answer has the cycle of the message that it answers.
         return [
             message_of((GLOBAL_MODEL, rule.node, client, message.cycle, tick, result, 0))

@@ -16,7 +16,7 @@ import numpy as np
 from healmpi.algorithms.heal.roles import RuleWithHubs
 from healmpi.algorithms.heal.settings import BY_HUBS
 from healmpi.algorithms.heal.variant import Variant
-from healmpi.algorithms.outer_optimizers import Outer
+from healmpi.algorithms.outer_optimizers import Adam, Outer
 
 
 class OuterStep(Variant):
@@ -43,3 +43,12 @@ class OuterStep(Variant):
 
     def adopt(self, model: np.ndarray) -> None:
         self.outer.take(model)
+
+    def forget(self) -> None:
+        self.outer.forget()
+
+    def momentum(self) -> np.ndarray | None:
+        return None if isinstance(self.outer, Adam) else self.outer.memory()
+
+    def recall(self, momentum: np.ndarray) -> None:
+        self.outer.recall(momentum)

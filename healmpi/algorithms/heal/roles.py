@@ -10,7 +10,13 @@ from healmpi.node import Rule
 from healmpi.state import Stateful
 
 GLOBAL_MODEL = kind("global_model", carries_model=True, serves=CLIENTS)
-"""The global model of a hub or server, for a client. Without a payload: there will be none."""
+"""The global model of a hub or server, for a client. Without a payload: there will be none.
+
+From a server that draws its clients, it tells the client to train; its number is the model's version.
+"""
+
+STANDBY_MODEL = kind("standby_model", carries_model=True, serves=CLIENTS)
+"""The same for the standby of such a server, which only keeps it."""
 
 BACK = -1
 """The number of an empty GLOBAL_MODEL by which a server that has restarted calls its clients."""

@@ -7,6 +7,8 @@ The overlay decides which nodes are hubs. In ticks after the start of the round:
     delta       wait                          average them; then average with the other hubs
     ...                                       GLOBAL_MODEL to the clients
     last        average the answers; if there are none, keep the local model
+
+A server that draws some of its clients for each round sends its model first: drawn_rounds.py.
 """
 
 from collections.abc import Sequence
@@ -14,15 +16,16 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.heal import agreement
+from healmpi.algorithms.heal import agreement, takeover
 from healmpi.algorithms.heal.agreement import ATTEMPT_TICKS, Agreement, attempt_time
 from healmpi.algorithms.heal.client import Client
+from healmpi.algorithms.heal.drawn_rounds import DrawingServer, DrawnClient
 from healmpi.algorithms.heal.exchange import EXCHANGE_TICKS, HUB_AVERAGE, HubExchange
 from healmpi.algorithms.heal.hub import Hub
 from healmpi.algorithms.heal.hub_averaging import HubAveraging
 from healmpi.algorithms.heal.outer_step import OuterStep
 from healmpi.algorithms.heal.recording import Averaging, Recorder
-from healmpi.algorithms.heal.roles import GLOBAL_MODEL, Phase, RuleWithHubs
+from healmpi.algorithms.heal.roles import GLOBAL_MODEL, STANDBY_MODEL, Phase, RuleWithHubs
 from healmpi.algorithms.heal.scaffold import Scaffold
 from healmpi.algorithms.heal.settings import (
     BY_HUBS,
@@ -35,12 +38,14 @@ from healmpi.algorithms.heal.settings import (
     check_samples,
     resolved,
 )
+from healmpi.algorithms.heal.takeover import LatestModel
 from healmpi.algorithms.heal.variant import Variant
 from healmpi.algorithms.outer_optimizers import outer_of
 from healmpi.algorithms.participation import MODEL_REQUEST
 from healmpi.messages import GROUP_REDUCTION, MODEL, Kind, Message
 from healmpi.node import HUBS, Action, GroupAbandoned, GroupAveraged, Setup, Trained
 from healmpi.node.pace import LOCKSTEP, Pace
+from healmpi.node.rule import DrawnRounds
 from healmpi.settings import Section
 
 MOST_REQUESTS = 5
@@ -88,6 +93,9 @@ class Heal(RuleWithHubs):
     _is_back: bool = False
     """Whether the node has restarted since it last began a round."""
 
+    _latest: LatestModel | None = None
+    """The node's last global model, if the server draws its clients."""
+
     def __init__(self, setup: Setup):
         super().__init__(setup)
         self.phase = Phase.IDLE
@@ -98,11 +106,20 @@ class Heal(RuleWithHubs):
         counts = setup.samples if setup.settings.weighting == BY_SAMPLES else 1
         self._variant = self._variant_for(setup)
         self._recorder = Recorder(self, counts, most)
-        self._as_client = self.client_class(self, setup, self._variant, self._recorder)
-        among_hubs = self._among_hubs(setup, most)
-        self._as_hub = self.hub_class(
-            self, setup, self._variant, self._recorder, among_hubs, self._as_client.take
-        )
+        self._as_client, self._as_hub = self._roles(setup, self._among_hubs(setup, most))
+
+    def _roles(self, setup: Setup, among_hubs: HubAveraging) -> tuple[Client, Hub]:
+        common = self, setup, self._variant, self._recorder
+        if not setup.server_draws:
+            client = self.client_class(*common)
+            return client, self.hub_class(*common, among_hubs, client.take)
+        self._latest = LatestModel(self, self._variant)
+        return DrawnClient(*common, self._latest), DrawingServer(*common, among_hubs, self._latest)
+
+    @property
+    def has_own_average(self) -> bool:
+        """For the ledger: whether a server that draws its clients has computed its global model."""
+        return self._latest is not None and self._latest.is_own
 
     def _variant_for(self, setup: Setup) -> Variant:
         if setup.settings.control_variates:
@@ -130,6 +147,10 @@ class Heal(RuleWithHubs):
         )
 
     # Events.
+
+    def begin_cycle(self, cycle: int) -> None:
+        if self.server_draws and self.phase is Phase.IDLE:
+            self._cycle = cycle  # a client can be drawn before `begin`
 
     def begin(self, tick: int, cycle: int) -> list[Action]:
         """Start a round, as a hub or as a client."""
@@ -161,7 +182,7 @@ class Heal(RuleWithHubs):
                 continue
             if message.kind == MODEL or message.kind == MODEL_REQUEST:
                 actions += hub.collect(tick, message)
-            elif message.kind == GLOBAL_MODEL:
+            elif message.kind == GLOBAL_MODEL or message.kind == STANDBY_MODEL:
                 actions += client.receive(tick, message)
             else:
                 of_hubs.append(message)
@@ -229,6 +250,13 @@ class Heal(RuleWithHubs):
     resolve = staticmethod(resolved)
     check_learner = staticmethod(check_learner)
     check_samples = staticmethod(check_samples)
+
+    @classmethod
+    def drawn_rounds(cls, topology: Any) -> DrawnRounds | None:
+        if cls.client_class is not Client or cls.hub_class is not Hub:
+            return None
+        kinds = takeover.KINDS if topology.static else (*takeover.KINDS, STANDBY_MODEL)
+        return DrawnRounds(kinds, takeover.SEARCH_TICKS, by_server=True)
 
     @classmethod
     def fetches_model(cls, settings: HealSettings) -> bool:

@@ -44,3 +44,13 @@ class Variant(Part):
 
     def adopt(self, model: np.ndarray) -> None:
         """The node has lost its state, and begins with the model of another."""
+
+    def forget(self) -> None:
+        """The node has missed global models before the one that it has just taken."""
+
+    def momentum(self) -> np.ndarray | None:
+        """Return what another node needs to take the same steps from this global model."""
+        return None
+
+    def recall(self, momentum: np.ndarray) -> None:
+        """Continue with the `momentum` of another node."""

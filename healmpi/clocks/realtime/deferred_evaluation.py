@@ -14,17 +14,27 @@ from healmpi.clocks.realtime.journal import Code, Journal
 from healmpi.engine.driver import Context
 from healmpi.engine.end_of_cycle import LARGEST_COMPLAINT_COUNT, EndOfCycle, Models, Progress, Watch
 from healmpi.engine.recorder import EVALUATION, Evaluations, Sink
+from healmpi.engine.servers_models import ServersModels, server_of
 
 MOST_KEPT_BYTES = 2**30
 """If the models that a rank keeps for evaluation exceed this size, the run pauses to evaluate."""
 
 
 class _Kept(NamedTuple):
-    """The models of a cycle, and the arrays of its rows that their evaluation completes."""
+    """The models of a cycle, and the arrays of its rows that their evaluation completes.
+
+    Where servers draw their clients, `share_kept` gives these the models of their servers:
+
+    - servers: client -> its server
+    - served: the models of this rank's servers
+    """
 
     models: Models
     evaluations: Evaluations
     seconds: np.ndarray
+    cycle: int
+    servers: dict[int, int]
+    served: dict[int, np.ndarray]
 
 
 class DeferredEvaluation(EndOfCycle):
@@ -79,12 +89,22 @@ class DeferredEvaluation(EndOfCycle):
     def _keep(self, models: Models) -> None:
         before = self._kept[-1].models.values() if self._kept else ()
         counted = {id(model) for both in before for model in both}
-        self._kept.append(_Kept(models, self._recorder.evaluations, self._recorder.seconds))
+        servers, served = {}, {}
+        if self._config.chosen.server_draws:
+            known = {node: server_of(self._population.nodes[node]) for node in models}
+            servers = {node: server for node, server in known.items() if server is not None}
+            served = self._population.servers_models()
+        recorder = self._recorder
+        self._kept.append(
+            _Kept(models, recorder.evaluations, recorder.seconds, recorder.cycle, servers, served)
+        )
         sizes = {id(model): model.nbytes for both in models.values() for model in both}
+        sizes |= {id(model): model.nbytes for model in served.values()}
         self._count += len(sizes.keys() - counted)
         self._bytes += sum(sizes.values())
         if self._journal is not None:
-            for node in models:
+            # A replay checks the model of a server, for which it needs those of all drawn clients.
+            for node in (node for node in models if node not in servers):
                 self._journal.put(Code.EVALUATED, node, 0, (self._recorder.cycle,))
 
     def _report(self, cycle: int) -> None:
@@ -113,8 +133,25 @@ class DeferredEvaluation(EndOfCycle):
         """
         started = time.perf_counter()
         self._has_new_pieces |= self._cohesion.find_pieces()
+        if self._config.chosen.server_draws:
+            self._take_servers_models()
         self._share([kept.models for kept in self._kept])
         self._add_time(self._kept, time.perf_counter() - started)
+
+    def _take_servers_models(self) -> None:
+        """Replace the kept models of clients by those that their servers had in the same cycle.
+
+        A client keeps its own model if that of its server has been lost with a rank.
+        """
+        assert self._learner is not None
+        of_ranks = self._transport.allgather({kept.cycle: kept.served for kept in self._kept})
+        for kept in self._kept:
+            served = ServersModels.joined(of_rank.get(kept.cycle, {}) for of_rank in of_ranks)
+            for client, server in kept.servers.items():
+                if server in served.models:
+                    own, _ = kept.models[client]
+                    model = self._learner.with_shared(own, served.models[server])
+                    kept.models[client] = model, model
 
     def evaluate_kept(self) -> bool:
         """Evaluate the kept models, on this rank alone. Returns whether any rows have changed."""

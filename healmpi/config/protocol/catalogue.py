@@ -24,8 +24,10 @@ from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_of
 from healmpi.messages import MODEL, PROOF, Kind
 from healmpi.node import ALONE, HUBS, PEERS, MixingRule, Rule
+from healmpi.node.rule import DrawnRounds
 from healmpi.node.synchronizers import ROUND_NOTICE
 from healmpi.overlay.standby import Standby
+from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Topology
 from healmpi.plugins.finding import (
     NO_SOURCE,
@@ -173,6 +175,18 @@ def naming_options(kind: type[Section], options: str) -> Iterator[None]:
         raise UsageError(name, value, allowed) from None
 
 
+def _has_one_server_each(topology: Topology) -> bool:
+    """Whether each client of a static graph is linked to one server, and that server to it."""
+    if not isinstance(topology, Graph):
+        return False
+    clients_of = {server: set(topology.links(server)) for server in topology.servers}
+    for client in set(range(topology.nodes)).difference(clients_of):
+        servers = [link for link in topology.links(client) if link in clients_of]
+        if len(servers) != 1 or client not in clients_of[servers[0]]:
+            return False
+    return True
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChosenProtocol:
     """The objects that decide what nodes send, and to whom.
@@ -186,6 +200,7 @@ class ChosenProtocol:
     - churn_asks: whether the newcomers of churn do, since their rule would not fetch one
     - renews_ids: whether the newcomers of churn get new ids
     - self_timed: whether, if anything takes time, a node begins its rounds as soon as it can
+    - drawn_rounds: what the rule needs if only drawn clients get the server's model; else None
     """
 
     topology: Topology
@@ -199,6 +214,17 @@ class ChosenProtocol:
     churn_asks: bool = False
     renews_ids: bool = False
     self_timed: bool = False
+    drawn_rounds: DrawnRounds | None = None
+
+    @property
+    def server_draws(self) -> bool:
+        """Whether only the clients of a round get the model of a server."""
+        return self.drawn_rounds is not None
+
+    @property
+    def server_begins_rounds(self) -> bool:
+        """Whether a server sends its model to the clients of a round, and waits for them."""
+        return self.drawn_rounds is not None and self.drawn_rounds.by_server
 
     @property
     def open_membership(self) -> bool:
@@ -210,7 +236,7 @@ class ChosenProtocol:
     @property
     def fetches_model(self) -> bool:
         """Whether the rule has its own way to get a model for a newcomer."""
-        return self.rule.fetches_model(self.rule_settings)
+        return self.server_begins_rounds or self.rule.fetches_model(self.rule_settings)
 
     @property
     def kinds(self) -> tuple[Kind, ...]:
@@ -221,6 +247,8 @@ class ChosenProtocol:
             kinds.append(MODEL_REQUEST)
         if self.self_timed and issubclass(self.rule, MixingRule):
             kinds.append(ROUND_NOTICE)
+        if self.drawn_rounds is not None:
+            kinds += self.drawn_rounds.kinds
         if self.has_ledger:
             kinds.append(PROOF)
         if self.restarts_ask:
@@ -238,6 +266,14 @@ class ChosenProtocol:
         """Share of the clients that take part in a round; without hubs, share of all nodes."""
         return participation_of(self.rule_settings)
 
+    def possible_drawn_rounds(self) -> DrawnRounds | None:
+        """Return the value of `drawn_rounds` with `rule.server_draws`."""
+        if self.participation == 1.0 or not self.has_servers:
+            return None
+        if self.topology.static and not _has_one_server_each(self.topology):
+            return None
+        return self.rule.drawn_rounds(self.topology)
+
     @property
     def overlay_ticks(self) -> int:
         """Ticks that the overlay step of a cycle takes."""
@@ -247,7 +283,8 @@ class ChosenProtocol:
     def round_ticks(self) -> int:
         """Largest number of ticks that a learning round takes."""
         asking = ask_for_model.ASK_TICKS if self.restarts_ask else 0
-        return max(self.rule.round_ticks(self.rule_settings), asking)
+        drawing = 0 if self.drawn_rounds is None else self.drawn_rounds.ticks
+        return max(self.rule.round_ticks(self.rule_settings) + drawing, asking)
 
     def vector_size(self, model_size: int) -> int:
         """Number of floats in a model message; `model_size` is that of the model."""

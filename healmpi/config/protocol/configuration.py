@@ -1,7 +1,7 @@
 """Resolves the protocol: by itself for a Peer, and as the first step of a run's configuration."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -49,7 +49,7 @@ def resolve_protocol(draft: Draft, choice: Choice) -> ChosenProtocol:
     average = resolve_average(draft, topology, rule, rule_settings)
     if draft.choices["topology"].own or draft.choices["rule"].own:
         draft.set("run", algorithm=CUSTOM)
-    return ChosenProtocol(
+    chosen = ChosenProtocol(
         topology=topology,
         rule=rule,
         rule_settings=rule_settings,
@@ -57,6 +57,9 @@ def resolve_protocol(draft: Draft, choice: Choice) -> ChosenProtocol:
         choices=draft.choices,
         given=draft.given,
     )
+    if not draft.sections["rule"].server_draws:
+        return chosen
+    return replace(chosen, drawn_rounds=chosen.possible_drawn_rounds())
 
 
 def count_nodes(given: int, topology: Choice, ranks: int = 1, owners: int = 0) -> int:

@@ -57,6 +57,13 @@ CAN_HEAL = Fact(
 )
 OUTER_STEPS = Fact("runs with rule.outer, and GASLoC", _takes_outer_steps)
 GROUPS = Fact("runs with rule.hub_exchange = 'group'", lambda run: run["rule.hub_exchange"] != P2P)
+CAN_DRAW = Fact(
+    "runs with rule.participation below 1 and a fixed server or a standby",
+    lambda run: run.chosen.possible_drawn_rounds() is not None,
+)
+CLIENTS_WAIT = Fact(
+    "runs whose server does not draw its clients", lambda run: not run.chosen.server_begins_rounds
+)
 PRIVATE = OneOf("privacy.unit", (SAMPLE, NODE))
 
 
@@ -80,9 +87,11 @@ def _of_algorithms() -> dict[str, Needs]:
         **each("rule", "outer_rate outer_momentum", OUTER_STEPS),
         "rule.outer_memory": (OneOf("rule.outer", (MOMENTUM, NESTEROV)),),
         **each("rule", adaptive, OneOf("rule.outer", (ADAM, YOGI))),
-        **each("rule", "trains_on late quorum longest_wait left_out", HAS_TIME),
+        **each("rule", "late quorum longest_wait left_out", HAS_TIME),
+        "rule.trains_on": (HAS_TIME, CLIENTS_WAIT),
+        "rule.server_draws": (CAN_DRAW,),
         "rule.exact_copies": (Fact("runs with rule.codec", lambda run: run["rule.codec"] != NONE),),
-        "rule.keeps_answers": (HAS_TIME, with_any("rule.trains_on")),
+        "rule.keeps_answers": (HAS_TIME, with_any("rule.trains_on"), CLIENTS_WAIT),
         "rule.failures_abort": (HAS_TIME,),
         **each("rule", "group_attempts confirm_commits", GROUPS),
         "rule.participation": (Fact("runs with several nodes", lambda run: run["run.nodes"] > 1),),

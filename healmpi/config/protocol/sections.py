@@ -158,6 +158,11 @@ class RuleSection(Section):
     client_average_options: dict[str, Any] = option({}, "Options of `client_average`.")
     codec: str = codec_option()
     codec_share: float = share_option()
+    server_draws: bool = option(
+        True,
+        "Whether only the clients of a round get the global model, as in FedAvg. If false, the "
+        "other clients request it in each round, as they do from Elevator's hubs.",
+    )
     failures_abort: bool = option(
         True,
         "Whether a node that crashes, leaves or is absent loses the queue of its uplink, and "

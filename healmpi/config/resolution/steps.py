@@ -90,6 +90,7 @@ def resolve(
         churn_asks=churn_asks,
         renews_ids=plan.wants_new_ids(faults) and _takes_new_ids(draft, protocol),
         self_timed=draft.sections["run"].seconds > 0 or draft.sections["clock"].phases != COMMON,
+        drawn_rounds=protocol.drawn_rounds,
         data=data,
         partition=partition,
         model=model,

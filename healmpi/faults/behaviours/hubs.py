@@ -68,13 +68,19 @@ class Poison(Behaviour):
             self.learnt = brought[-1]
         elif for_clients and self.learnt is None:
             self.learnt = for_clients[-1]  # there are no other hubs
-        if self.change is None and self.sent is not None and self.learnt is not None:
+        if self.change is None and self.sent is not None and self._has_learnt(brought):
             self.change = self.learnt - self.sent
         made: dict[float, np.ndarray] = {}  # altered model for each push; many targets share one
         found = [self._poisoned(action, made) for action in super().__call__(actions)]
         if for_clients:
             self.sent, self.learnt = for_clients[-1], None
         return found
+
+    def _has_learnt(self, brought: Sequence[np.ndarray]) -> bool:
+        """Whether there is a new average. A server may send one twice: first to its standby."""
+        if self.learnt is None:
+            return False
+        return bool(brought) or not np.array_equal(self.learnt, self.sent)
 
     def _brings(self, group: EnterGroup) -> bool:
         """Whether the node has a model for the group."""

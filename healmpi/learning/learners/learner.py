@@ -267,6 +267,10 @@ class Learner:
         """
         return model
 
+    def with_shared(self, whole: np.ndarray, model: np.ndarray) -> np.ndarray:
+        """A result of `whole`, with the shared values of another model: float32 [whole_size]."""
+        return model
+
     def lacks_local_values(self, node: int) -> bool:
         """Whether the node keeps values to itself, and still has the initial ones."""
         return False

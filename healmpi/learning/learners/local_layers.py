@@ -71,6 +71,9 @@ class LocalLayers:
             return self._joined(model, self._inner.initial(node)[self._is_local])
         return self._joined(model, self._held[node])
 
+    def with_shared(self, whole: np.ndarray, model: np.ndarray) -> np.ndarray:
+        return self._joined(model, whole[self._is_local])
+
     def lacks_local_values(self, node: int) -> bool:
         return node not in self._held
 
