@@ -71,7 +71,7 @@ def measure(source: Source) -> dict[str, Any]:
     has_averaged_scores = False
     own, mean_model = _Form(facts.scores, OWN), _Form(facts.scores, MEAN_MODEL)
     rounds = _Rounds(facts.nodes)
-    averages = curves.Averages(facts.nodes)
+    averages = curves.Averages(facts.nodes, facts.config["rule"]["server_draws"])
     uplinks = _Uplinks(facts.nodes)
     pieces: list[dict[str, np.ndarray]] = []
     # A run without cycles has one empty block.

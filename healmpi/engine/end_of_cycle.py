@@ -223,7 +223,10 @@ class EndOfCycle(ABC):
         for node in self._sample(cycle):
             if node.is_hub and self._learner.lacks_local_values(node.id):
                 continue
-            if (model := node.model) is not None:
+            if (of_server := self._population.served.for_client(node)) is not None:
+                held = whole(node.id, of_server)
+                found[node.id] = held, held
+            elif (model := node.model) is not None:
                 average = lineages[node.id].averaged_model(model, node.updated_in)
                 held = whole(node.id, model)
                 found[node.id] = held, held if average is model else whole(node.id, average)
@@ -234,9 +237,12 @@ class EndOfCycle(ABC):
         if not self._scores_mean_model:
             return []
         lineages, byzantine = self._population.lineages, set(self._transport.attackers.nodes)
+        nodes = self._population.standing()
+        if self._config.chosen.server_draws:  # the models of clients that sit out are outdated
+            nodes = [node for node in nodes if node.is_hub]
         return [
             lineages[node.id].averaged_model(node.model, node.updated_in)
-            for node in self._population.standing()
+            for node in nodes
             if node.model is not None and node.id not in byzantine
         ]
 

@@ -218,6 +218,11 @@ def _may_take_over_in_training(run: Prepared, learner: Learner) -> bool:
     return has_standbys and has_faults and takes_time
 
 
+def _is_self_timed(run: Prepared, learner: Learner) -> bool:
+    """A stopped run keeps the timing with which it began."""
+    return run.clock.pace.self_timed
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -252,6 +257,7 @@ CORRECTIONS = (
     Correction(11, "a new hub may average the model that it sent itself", _checks_elected_hubs),
     Correction(12, "the vectors that a MixingRule sends are packed one by one", _may_pack_tuples),
     Correction(12, "a new server does not wait for its own answer", _may_take_over_in_training),
+    Correction(12, "a node begins a round as soon as it can", _is_self_timed),
 )
 """Changes of how data are read are in datasets/corrections.py."""
 

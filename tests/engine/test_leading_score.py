@@ -81,6 +81,14 @@ def test_the_result_the_last_lines_and_the_goals_use_the_score(job, name, table,
     assert len(simulate(*job, f"task.goals=[{goal}]", "run.until_goal=true").rows) == first
 
 
+def test_the_mean_model_of_a_server_that_draws_its_clients_is_the_servers(tmp_path):
+    job = [*LINEAR, "run.algorithm=fedavg", "rule.participation=0.4", MEAN_MODEL]
+    run = simulate(*job)
+    (server,) = (node for node in run.nodes.values() if node.is_hub)
+    result = healmpi.Result.open(execute(job, tmp_path / "run.h5"))
+    assert result.score == pytest.approx(are_right(run.learner.dataset, server.model).mean())
+
+
 def test_byzantine_nodes_do_not_count_in_the_own_score(tmp_path):
     path = execute([*LOCAL, "run.algorithm=ring", ATTACK], tmp_path / "x.h5")
     with h5py.File(path) as file:

@@ -75,7 +75,7 @@ def with_batch_norm(tmp_path, monkeypatch) -> None:
 
 RUNS = {
     "lockstep": [*BASE, rule("Everything"), *FAULTS, "learner.schedule=cosine"],
-    "simulated": [*BASE, rule("Everything"), *FAULTS, *BUSY, "rule.codec=int8"],
+    "simulated": [*BASE, rule("Everything"), *FAULTS, *BUSY, "rule.codec=int8", "clock.phases=common"],
     "new ids": [*BASE, rule("Everything"), *FAULTS, "topology.name=newscast"],
     "qgm": [*BASE, QGM, *FAULTS, *BUSY],
     "choco": [*BASE, CHOCO, *FAULTS, *BUSY, "rule.codec=bf16"],
