@@ -44,6 +44,7 @@ class AdPsgd(Rule):
     needs: ClassVar[str] = PEERS
     kinds: ClassVar[tuple[Kind, ...]] = (PAIR_MODEL, PAIR_ANSWER)
     most_receivers: ClassVar[int] = 1
+    trains_without_sending: ClassVar[bool] = True
     ticks: ClassVar[int] = 2
     asynchronous: ClassVar[bool] = True
     keeps_record: ClassVar[bool] = False

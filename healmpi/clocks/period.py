@@ -18,7 +18,7 @@ UNEVEN = 1.5
 """How many times the average number of models a node may get from peers that choose at random."""
 
 CYCLES_IN_SENDING = 4
-"""Cycles of a race in the time that a usual link needs for a round's messages.
+"""Cycles of a race in the longest latency, or while a usual link sends a round's messages.
 
 Links that are this much faster still have a cycle for each round. More would slow the simulation.
 """
@@ -93,8 +93,10 @@ def short_period(chosen: Chosen, pace: Pace, training: int, links: Links | None,
     training: that of the fastest nodes
     """
     overlay = chosen.overlay_ticks * pace.hop
-    sending = 0 if links is None else _part_of_sending(chosen, pace, links, load)
-    return max(overlay + 1, pace.hop, training, sending)
+    period = max(overlay + 1, training, pace.hop // CYCLES_IN_SENDING)
+    if links is None or (training and chosen.rule.trains_without_sending):
+        return period
+    return max(period, _part_of_sending(chosen, pace, links, load))
 
 
 def _part_of_sending(chosen: Chosen, pace: Pace, links: Links, load: Load) -> int:

@@ -111,6 +111,7 @@ class Rule(NumberRecorder):
     - message_vectors: names of the vectors in a message, each as long as the model, which is first
     - most_receivers: number of peers to which a node sends its model in a round; 0: its `fanout`,
       or its whole view. In a run of `run.cycles`, the default period allows for them
+    - trains_without_sending: some nodes send nothing in a round, so no link limits their rounds
     - ticks: length of a round, unless it depends on options (`round_ticks`)
     - asynchronous: it also works if messages take any time and nodes begin cycles at any time
     - open_membership: it also works if nodes with any ids come and go, as in `healmpi.Peer` and
@@ -153,6 +154,7 @@ class Rule(NumberRecorder):
     kinds: ClassVar[tuple[Kind, ...]] = (MODEL,)
     message_vectors: ClassVar[tuple[str, ...]] = ("model",)
     most_receivers: ClassVar[int] = 0
+    trains_without_sending: ClassVar[bool] = False
     ticks: ClassVar[int] = 1
     asynchronous: ClassVar[bool] = False
     open_membership: ClassVar[bool] = False

@@ -4,7 +4,7 @@
 
 Each draw has an algorithm, 8 to 100 nodes, a network, machines, a model's size and a partition. A
 row shows the simulated seconds until the goal with the default, and with the best other period. The
-last lines have the ratios of all draws. 60 draws take about ten minutes on one core.
+last lines have the ratios of all draws. 60 draws take about a quarter of an hour on one core.
 """
 
 import math
@@ -60,6 +60,9 @@ class Outcome(NamedTuple):
     seconds: float
     period: float
 
+    def __str__(self) -> str:
+        return f"{self.seconds:.1f} s with a period of {self.period:.3g} s"
+
 
 class Draw(NamedTuple):
     """The seconds with the default period, and with the best of those set by hand."""
@@ -76,8 +79,9 @@ class Draw(NamedTuple):
     def __str__(self) -> str:
         names = "run.algorithm run.nodes network.profile network.model_mb compute.profile"
         drawn = " ".join(str(self.options[name]) for name in (*names.split(), "data.partition"))
-        seconds = [f"{one.seconds:.1f} s with {one.period:.3g} s" for one in self[1:]]
-        return f"{self.ratio:.2f}  seed {self.options['run.seed']}, {drawn}: {', '.join(seconds)}"
+        best = self.best if math.isfinite(self.best.seconds) else "none is as fast"
+        seed = self.options["run.seed"]
+        return f"{self.ratio:.2f}  seed {seed}, {drawn}: default {self.default}; by hand {best}"
 
 
 def drawn(seed: int) -> Options:

@@ -74,6 +74,12 @@ def test_a_node_trains_while_it_uploads(training_s):
     assert rounds_of(run) == pytest.approx(SECONDS / max(training_s, 2 * TRANSFER_S), abs=1)
 
 
+def test_the_passive_nodes_of_adpsgd_train_without_a_pause():
+    options = "run.algorithm=adpsgd", "compute.sample_ms=5", "run.seconds=3"
+    run = simulate(*BASE, *EQUAL, *options)
+    assert rounds_of(run)[1::2].max() > 0.5 * 3 / 0.05
+
+
 def test_a_period_set_by_hand_floods_no_link():
     run = simulate(*BASE, *EQUAL, "run.algorithm=ring", "clock.period_s=0.1")
     assert rounds_of(run) == pytest.approx(SECONDS / (2 * TRANSFER_S), abs=1)

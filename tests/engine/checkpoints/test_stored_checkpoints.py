@@ -234,7 +234,10 @@ def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(
     found = numbers_in(out)
     exact = {table: one for table, one in stored["tables"].items() if table not in LEARNT}
     assert {table: found["tables"].get(table) for table in exact} == exact
-    np.testing.assert_allclose(found["loss"], stored["loss"], rtol=1e-4)
+    # topk rounds whole models to bfloat16, with noise that their last bits choose. So another
+    # processor agrees only to that precision. The one that has stored the run must give its bits.
+    precision = 2**-7 if "rule.codec=topk" in stored["set"] else 1e-4
+    np.testing.assert_allclose(found["loss"], stored["loss"], rtol=precision)
     assert conclusion_of(out)[0] == []
     with h5py.File(out) as file:
         says_so = "computed_differently" in file["provenance"].attrs

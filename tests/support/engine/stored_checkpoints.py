@@ -89,7 +89,7 @@ RUNS = {
     "real-time": [*BASE, "run.algorithm=federated", "run.cycles=12", "clock.kind=realtime", "clock.period_s=0.3"],
     "heal+-ledger": [*BASE, *FAULTS, "run.algorithm=heal+", "ledger.kind=log"],
     # Two classes have changes of equal size, among which a processor's last bits would choose.
-    "heal-diloco-topk": [*BASE, *BUSY, "run.algorithm=heal-diloco", "rule.codec=topk", "data.classes=3", "topology.heals=false"],
+    "heal-diloco-topk": [*BASE, *BUSY, "run.algorithm=heal-diloco", "rule.codec=topk", "data.classes=3", "data.features=8"],
     **{name: [*BASE, *BUSY, f"run.algorithm={name}"] for name in ("noloco", "gasloc", "sparta")},
     "fedavg-yogi": [*BASE, "run.algorithm=fedavg", "rule.outer=yogi", "rule.outer_correction=adam"],
     "allreduce": [*BASE, *FAULTS, *BUSY, "run.algorithm=allreduce", "rule.outer=nesterov"],
@@ -97,6 +97,7 @@ RUNS = {
     "diloco-standby": [*BASE, *FAULTS, *BUSY, "run.algorithm=diloco-standby", "faults.crash_hubs=all"],
     **{name: [*BASE, *FAULTS, *BUSY, f"run.algorithm={name}"] for name in ("base-k", "relaysum", "sgp", "gradient-tracking")},
     **{f"{name}-restarts": [*BASE, *BUSY, f"run.algorithm={name}", RESTARTS] for name in ("diloco", "sgp")},
+    "fedavg-drawn": [*BASE, *FAULTS, *BUSY, "run.algorithm=diloco-standby", "rule.participation=0.5"],
     "heal-bursts": [*BASE, *BUSY, "faults.plan=[{kind='bursts', mtbf_cycles=1.5}, {kind='loss', fraction=0.1, at_s=0.5}]"],
     **FAST_RUNS,
 }  # fmt: skip
