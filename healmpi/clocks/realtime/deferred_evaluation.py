@@ -110,8 +110,7 @@ class DeferredEvaluation(EndOfCycle):
         sizes |= {id(model): model.nbytes for model in for_mean}
         self._bytes += sum(sizes.values())
         if self._journal is not None:
-            # A replay checks the model of a server, for which it needs those of all drawn clients.
-            for node in (node for node in models if node not in servers):
+            for node in models:
                 self._journal.put(Code.EVALUATED, node, 0, (self._recorder.cycle,))
 
     def _report(self, cycle: int) -> None:
@@ -163,6 +162,8 @@ class DeferredEvaluation(EndOfCycle):
                     own, _ = kept.models[client]
                     model = self._learner.with_shared(own, served.models[server])
                     kept.models[client] = model, model
+                    if self._journal is not None:
+                        self._journal.put(Code.SERVED, client, 0, (kept.cycle,))
 
     def evaluate_kept(self) -> bool:
         """Evaluate the kept models, on this rank alone. Returns whether any rows have changed."""

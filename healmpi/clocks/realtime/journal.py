@@ -54,6 +54,7 @@ class Code(IntEnum):
     RETURNED = 11  # the node's rank is back after its death: its incarnation and id by then
     RESTARTED = 12  # the node restarted: cycle, whether it asks, and if so `KnownIds.as_numbers`
     UPLOADING = 13  # the node's link is busy with what it has sent: for how many ticks
+    SERVED = 14  # its server's model was evaluated instead of the one that was kept: cycle
 
 
 @functools.cache

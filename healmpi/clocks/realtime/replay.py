@@ -140,6 +140,8 @@ class Replay:
             assert model is not None and self._learner is not None
             model = self._learner.completed(self._learner.whole(node, model))
             self.findings.models[more[0], node] = zlib.crc32(model.data)
+        elif code is Code.SERVED:
+            self.findings.models.pop((more[0], node), None)
         elif code is Code.UPLOADING:
             return self._pass_event(node, Uploading(tick, more[0]))
         elif code is Code.BEGUN:
