@@ -41,6 +41,7 @@ BUSY = [
     "network.model_mb=0.3",
     "compute.profile=stragglers",
 ]
+IMPATIENT = ["compute.sample_ms=10", "clock.patience=0.5"]
 RACE = [*BUSY, "clock.phases=common", "clock.period_s=0", "run.seconds=2"]
 REAL_TIME = ["clock.kind=realtime", "clock.period_s=0.2"]
 NORMED = ["model.name=custom", "model.factory=normed:normed"]
@@ -75,7 +76,7 @@ def with_batch_norm(tmp_path, monkeypatch) -> None:
 
 RUNS = {
     "lockstep": [*BASE, rule("Everything"), *FAULTS, "learner.schedule=cosine"],
-    "simulated": [*BASE, rule("Everything"), *FAULTS, *BUSY, "rule.codec=int8", "clock.phases=common"],
+    "simulated": [*BASE, rule("Everything"), *FAULTS, *BUSY, *IMPATIENT, "rule.codec=int8"],
     "new ids": [*BASE, rule("Everything"), *FAULTS, "topology.name=newscast"],
     "qgm": [*BASE, QGM, *FAULTS, *BUSY],
     "choco": [*BASE, CHOCO, *FAULTS, *BUSY, "rule.codec=bf16"],

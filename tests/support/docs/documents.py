@@ -87,6 +87,7 @@ SHORTER = (
         r"suite \1 --list",
     ),
     (r"drawn_healing\.py 500", "drawn_healing.py 3"),
+    (r"benchmarks/periods\.py 60", "benchmarks/periods.py 1 6"),
     (r"suite claim ", "suite claim --only 'equal-*-none-s[12]' "),
     (r"suite S (?!.*--list)", "suite S --only 'spambase-heal-*' "),
     (r"run( jobs/main\.toml.*)? -o (first|eight|seed2)\.h5", r"run\1 --set run.cycles=10 -o \2.h5"),
