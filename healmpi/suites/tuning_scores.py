@@ -12,7 +12,7 @@ from typing import Any
 
 from healmpi.files.atomic import replacing
 from healmpi.files.nesting import parse_json
-from healmpi.results import ResultsError, overview, printable, verdict
+from healmpi.results import ResultsError, printable
 from healmpi.settings import COLUMNS, UsageError, toml_value, wrapped
 from healmpi.suites.tuning_file import each_once
 
@@ -92,11 +92,15 @@ def _scores(key: str, table: dict[str, Any], trials: Path) -> Scores:
 
 def is_accident(reasons: Sequence[str]) -> bool:
     """Whether a trial with these reasons is INVALID, but has not diverged."""
+    from healmpi.results import verdict  # it needs h5py, which `healmpi ledger` may lack
+
     return bool(reasons) and not verdict.has_diverged(reasons)
 
 
 def _have_results(key: str, candidates: Sequence[Candidate], trials: Path) -> bool:
     """Whether each candidate without a score has a results file that is no accident."""
+    from healmpi.results import overview  # it needs h5py, which `healmpi ledger` may lack
+
     unscored = [candidate for candidate in candidates if candidate.score is None]
     configs = []
     for path in trials.glob(f"{key}-????????.h5") if unscored else ():
