@@ -17,14 +17,16 @@ from healmpi.algorithms.codecs.whole_models import rounding
 from healmpi.algorithms.participation import Draw
 from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, REALTIME
+from healmpi.engine.events.timing import Timing
 from healmpi.engine.servers_models import ServersModels
 from healmpi.faults.boundary import FaultBoundary
 from healmpi.faults.kinds import ASK, RANDOM, TRAIN
 from healmpi.faults.node_ids import KnownIds
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.rates import LearningRate
-from healmpi.node import HUBS, NEVER, Event, Node, Setup, Step
+from healmpi.node import HUBS, NEVER, TICKS_IN_S, Event, Node, Setup, Step
 from healmpi.node.capacities import UNLIMITED
+from healmpi.node.hubs import Candidate
 from healmpi.node.lineage import Lineage
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
@@ -153,7 +155,10 @@ class Population:
             everybody = self.ids.ids_at(range(self._config.run.nodes))
             known = sorted(set(known) - unreachable or set(everybody) - unreachable)
         picker = streams.picker(seed, "overlay", node, incarnation)
-        start = Start(node_id, known, cycle, picker, unreachable, self.ids.renews, members.down)
+        itself = self._candidate(node) if chosen.topology.has_scores else None
+        start = Start(
+            node_id, known, cycle, picker, unreachable, self.ids.renews, members.down, itself
+        )
         overlay = chosen.topology.overlay(start)
         pace = self._transport.clock.pace
         if model is None:
@@ -189,10 +194,29 @@ class Population:
             first_cycle=max(1, cycle),
             steps=steps,
             server_draws=chosen.server_draws,
+            has_ledger=chosen.has_ledger,
         )
         if not chosen.restarts_ask:
             return Node(node, overlay, chosen.rule(setup), pace)
         return AskingNode(node, overlay, chosen.rule(setup), pace, Asker(setup) if asks else None)
+
+    def _candidate(self, node: int) -> Candidate:
+        """What a node knows of itself, when it is scored as a hub."""
+        clock = self._transport.clock
+        samples = self._learner.samples_of(node) if self._learner else 0
+        itself = Candidate(self.ids.id_at(node), samples=samples)
+        if isinstance(clock, Timing) and samples:
+            ticks = clock.work(node, self._config.chosen.learner.samples_of_job(samples))
+            itself = itself._replace(training_s=ticks / TICKS_IN_S)
+        if clock.links is None:
+            return itself
+        up_mbit, down_mbit = clock.links.mbit_of(node)
+        return itself._replace(
+            up_mbit=up_mbit,
+            down_mbit=down_mbit,
+            accepts_connections=node not in clock.links.unreachable,
+            region=clock.links.region_name(node),
+        )
 
     def standing(self) -> list[Node]:
         """The nodes that have not crashed and are not away, by ascending id."""

@@ -164,9 +164,20 @@ class Links:
         jitter = self._jitter[rng.getrandbits(JITTER_BITS)] if self._jitter else 0
         return self._latency[self.region[source]][self.region[target]] + jitter
 
+    def mbit_of(self, node: int) -> tuple[float, float]:
+        """The rates of a node's uplink and downlink in Mbit/s, as `capacities` counts them."""
+        up, down = (
+            self._float_bytes / ticks_of_float[node] / BYTES_IN_MBIT if ticks_of_float else math.inf
+            for ticks_of_float in (self.capacities.up, self.capacities.down)
+        )
+        return up, down
+
+    def region_name(self, node: int) -> str:
+        return self._network.regions[self.region[node]]
+
     def region_names(self) -> list[str]:
         """The region of each node."""
-        return [self._network.regions[region] for region in self.region]
+        return [self.region_name(node) for node in range(len(self.region))]
 
     def placement(self) -> str:
         """Which nodes are in which region, such as 'a 0-3, b 4-9'."""

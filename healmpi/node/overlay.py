@@ -1,9 +1,10 @@
 """The base class of overlays, shipped and custom (docs/extending.md)."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence, Set
 from typing import ClassVar
 
 from healmpi.messages import Kind, Message
+from healmpi.node.hubs import KnownHub
 from healmpi.state import Stateful
 
 
@@ -63,6 +64,24 @@ class Overlay(Stateful):
         A client can become a hub while it trains. Its own id should then not be among them.
         """
         return self.hubs()
+
+    def known_hubs(self) -> list[KnownHub]:
+        """Return the `confirmed_hubs`, with what they have reported to the node."""
+        return [KnownHub(hub) for hub in self.confirmed_hubs()]
+
+    def place(self) -> float:
+        """Return the node's place among all clients, from 0 to below 1; 0 if nobody names one.
+
+        The places of the clients are evenly spaced, in a random order that stays the same.
+        """
+        return 0.0
+
+    def note_chosen(self, hubs: Sequence[int]) -> None:
+        """Note that the node has sent its model to these hubs."""
+
+    def clients(self) -> Set[int] | None:
+        """Return the live nodes that have last sent their models to this hub; None: unknown."""
+        return None
 
     def is_hub(self) -> bool:
         """Whether the node considers itself a hub or server."""

@@ -56,6 +56,7 @@ class Setup(NamedTuple):
     - id_limit: all ids are below it. Under true churn it is larger than `nodes`; 0: the same
     - steps: number of optimizer steps in a training of the node; 0: unknown
     - server_draws: whether only the drawn clients get the global model, see `Rule.drawn_rounds`
+    - has_ledger: whether nodes sign their models and check each other's averages
     """
 
     node: int
@@ -81,6 +82,7 @@ class Setup(NamedTuple):
     first_cycle: int = 1
     steps: int = 0
     server_draws: bool = False
+    has_ledger: bool = False
 
 
 class DrawnRounds(NamedTuple):
@@ -243,6 +245,11 @@ class Rule(NumberRecorder):
     @classmethod
     def fetches_model(cls, settings: Any) -> bool:
         """Whether a node that joins (`Setup.joins`) gets a model from others before it trains."""
+        return False
+
+    @classmethod
+    def needs_guidance(cls, settings: Any) -> bool:
+        """Whether its clients choose hubs by what these report, see `Overlay.known_hubs`."""
         return False
 
     @classmethod

@@ -15,6 +15,7 @@ import numpy as np
 
 from healmpi.messages import Kind
 from healmpi.node import PEERS, Overlay
+from healmpi.node.hubs import Candidate
 from healmpi.settings import NoSettings, Section, option
 from healmpi.state import Configured
 
@@ -29,6 +30,7 @@ class Start(NamedTuple):
     - unreachable: the nodes that accept no connections, which their addresses would show
     - ids_change: whether nodes leave for good, and others join under new ids
     - down: the ids of the nodes that have crashed or are absent, ascending
+    - itself: what the node knows of itself; None: nothing but its id
     """
 
     node: int
@@ -38,6 +40,7 @@ class Start(NamedTuple):
     unreachable: frozenset[int] = frozenset()
     ids_change: bool = False
     down: Sequence[int] = ()
+    itself: Candidate | None = None
 
     @property
     def sorted_known(self) -> Sequence[int]:
@@ -153,6 +156,8 @@ class Topology(Configured):
     - view_size: largest number of ids in a view
     - hubs_wanted: intended number of hubs or servers; 0: there are none, or their number varies
     - heals: whether its overlays find each other again after faults. The configuration sets it
+    - guides_clients: whether the rule needs the reports of hubs, see `Rule.needs_guidance`. The
+      configuration sets it
     """
 
     name: ClassVar[str] = ""
@@ -173,6 +178,7 @@ class Topology(Configured):
     view_size: int = 0
     hubs_wanted: int = 0
     heals: bool = False
+    guides_clients: bool = False
 
     def __init__(self, settings: Any, nodes: int, seed: int):
         self.settings = settings
@@ -191,6 +197,11 @@ class Topology(Configured):
     def sent_kinds(self) -> tuple[Kind, ...]:
         """Kinds of the messages that its overlays send in this run."""
         return (*self.kinds, *self.healing_kinds) if self.heals else self.kinds
+
+    @property
+    def has_scores(self) -> bool:
+        """Whether its overlays use `Start.itself` to choose their hubs."""
+        return False
 
     def most_targets(self, needs: str) -> tuple[int, str] | None:
         """Return how many hubs or peers a node can send to at most, and a text for the error.

@@ -1,7 +1,7 @@
 """The round of a HEAL client (arXiv 2605.27475).
 
     begin       train on the local data
-    trained     send the model to s random hubs (`fanout`), and wait: `answer_time`
+    trained     send the model to s hubs (`fanout`, `Heal.choose_hubs`), and wait: `answer_time`
     receive     collect their global models
     finish      continue from their average; if none has come, from the local model
 
@@ -18,9 +18,11 @@ In simulated and real time an answer can be late or lost. The client then does t
 - `trains_on`: it trains again. If the answer still arrives, it continues from that plus what it has
   learnt meanwhile. It ignores an answer that arrives after it has sent its next model.
 - `keeps_answers` too: it keeps even that answer, and uses it if no newer one comes in time.
+
+With `trains_ahead` a client does not wait before it trains again: see eager_client.py.
 """
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from typing import Any, ClassVar
 
 import numpy as np
@@ -32,6 +34,7 @@ from healmpi.algorithms.heal.variant import Variant
 from healmpi.algorithms.participation import MODEL_REQUEST
 from healmpi.messages import MODEL, Message, to_each
 from healmpi.node import NEVER, Action, Setup, Trained
+from healmpi.settings import Misuse
 
 NOTHING: tuple[int, frozenset[int]] = (0, frozenset())
 """No hub owes an answer."""
@@ -83,17 +86,36 @@ class Client(Part):
         return self._send(event.tick, vector)
 
     def _send(self, tick: int, vector: np.ndarray | None) -> list[Action]:
-        """Send a vector, or else a request, to random hubs, and wait for their global models."""
+        """Send a vector, or else a request, to some hubs, and wait for their global models."""
         rule = self._rule
-        hubs = rule.overlay.confirmed_hubs()
-        chosen = rule.rng.sample(hubs, min(rule.settings.fanout, len(hubs)))
+        chosen = self._choose_hubs()
         self._asked = frozenset(chosen)
         self._has_sent = vector is not None
         rule.phase = Phase.AWAITING
         rule.wake = tick + self.answer_time(tick)
         if vector is None:
-            return to_each(sorted(chosen), MODEL_REQUEST, rule.node, self._cycle, tick)
-        return to_each(sorted(chosen), MODEL, rule.node, self._cycle, tick, vector, self._weight)
+            return to_each(chosen, MODEL_REQUEST, rule.node, self._cycle, tick)
+        return to_each(chosen, MODEL, rule.node, self._cycle, tick, vector, self._number())
+
+    def _number(self) -> int:
+        """Return the `number` of the client's MODEL."""
+        return self._weight
+
+    def _choose_hubs(self) -> list[int]:
+        """Return the ids of this round's hubs, ascending. Raises Misuse for a wrong choice."""
+        rule = self._rule
+        hubs = rule.overlay.known_hubs()
+        count = min(rule.settings.fanout, len(hubs))
+        chosen = rule.choose_hubs(hubs, count) if hubs else []
+        is_list = isinstance(chosen, Sequence) and all(hub in hubs for hub in chosen)
+        if hubs and not (is_list and 1 <= len(set(chosen)) == len(chosen) <= count):
+            raise Misuse(
+                f"choose_hubs returned {chosen!r} for node {rule.node}; expected a list of 1 to "
+                f"{count} different entries of its argument `hubs`"
+            )
+        ids = sorted(hub.id for hub in chosen)
+        rule.overlay.note_chosen(ids)
+        return ids
 
     def answer_time(self, tick: int) -> int:
         """Return how many ticks the client waits for the global models of its hubs."""
@@ -165,12 +187,19 @@ class Client(Part):
         # It arrived during a training whose end the node missed, or which it continues as a hub.
         self._overdue = None
 
+    def alarm(self, tick: int) -> list[Action]:
+        """Handle the end of the wait for answers."""
+        self.finish(tick)
+        return []
+
     # Hubs and servers that have crashed.
 
     def waits_in_vain(self) -> bool:
         """Whether others have taken the places of the hubs or the server that it waits for."""
+        return self._are_gone(self._asked.difference(self._answers))
+
+    def _are_gone(self, awaited: Set[int]) -> bool:
         overlay = self._rule.overlay
-        awaited = self._asked.difference(self._answers)
         if self._rule.pace.hubs_change:
             # If the node has become a hub, the others wait for it before they answer.
             return awaited.isdisjoint(overlay.hubs()) or overlay.is_hub()

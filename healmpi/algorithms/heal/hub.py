@@ -25,6 +25,7 @@ from typing import ClassVar
 
 import numpy as np
 
+from healmpi.algorithms.heal.global_models import NAMES, name_for
 from healmpi.algorithms.heal.hub_averaging import SPENT, HubAveraging
 from healmpi.algorithms.heal.recording import Recorder
 from healmpi.algorithms.heal.roles import BACK, GLOBAL_MODEL, Part, Phase, RuleWithHubs
@@ -42,8 +43,11 @@ class Hub(Part):
     - take: lets the node continue from a global model
     """
 
-    unsaved: ClassVar[frozenset[str]] = frozenset(("_begun", "_models", "_late", "_take"))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("_begun", "_models", "_late", "_take", "_is_training", "_own_base"))
     not_owned: ClassVar[frozenset[str]] = frozenset(("_take",))
+
+    _is_training = False  # whether it has begun a training in this round
+    _own_base = 0  # the name of the global model from which its training has begun
 
     def __init__(
         self,
@@ -98,6 +102,11 @@ class Hub(Part):
         if rule.pace.in_step:
             return False
         quorum = rule.settings.quorum
+        if self._waits_for_own_model() and rule.node not in self._models and quorum == 1.0:
+            return False
+        if self._knows_clients() and self._usual:
+            clients = rule.overlay.clients() or set()
+            return quorum > 0.0 and len(self._models.keys() & clients) >= quorum * len(clients)
         if quorum == 1.0 and rule.pace.hubs_change:
             # Clients choose hubs at random. Those beyond the usual number would miss the round.
             return False
@@ -110,11 +119,21 @@ class Hub(Part):
         requests = heard - models
         return quorum * (self._usual - requests) <= models
 
+    def _knows_clients(self) -> bool:
+        """Whether the overlay tells the hub whom to wait for, and a shorter wait gains time."""
+        return self._rule.pace.self_timed and self._rule.overlay.clients() is not None
+
+    def _waits_for_own_model(self) -> bool:
+        """Whether the hub trains, and its clients may all be done before it."""
+        return self._is_training and (self._rule.global_models is not None or self._knows_clients())
+
     def waits_in_vain(self) -> bool:
         """Whether the overlay has replaced this hub, or those that it waits for."""
         rule = self._rule
         if rule.phase is Phase.COLLECTING:
-            return rule.pace.hubs_change and not rule.overlay.is_hub()
+            is_replaced = rule.pace.hubs_change and not rule.overlay.is_hub()
+            is_complete = self._knows_clients() and rule.wake > rule.uploads_until
+            return is_replaced or (is_complete and self.has_quorum())
         return rule.phase is Phase.AGREEING and self.agreement.waits_in_vain()
 
     # The round.
@@ -131,13 +150,22 @@ class Hub(Part):
         self._late = {}
         rule.phase = Phase.COLLECTING
         # A self-timed server begins while its last answers still wait in its uplink.
-        clients_begin = max(tick, rule.uploads_until) if rule.overlay.followers() else tick
+        keeps_clients = rule.overlay.followers() or self._knows_clients()
+        clients_begin = max(tick, rule.uploads_until) if keeps_clients else tick
+        self._is_training = trains
+        rule.overlay.note_chosen(())
         rule.wake = clients_begin + self.collecting_time()
-        calls = self._call_clients(tick) if is_back else []
-        return [*calls, self._variant.train(rule.model)] if trains else calls
+        actions = self._call_clients(tick) if is_back else []
+        if trains:
+            self._own_base = 0 if rule.global_models is None else rule.global_models.name
+            actions.append(self._variant.train(rule.model))
+        if rule.global_models is not None:  # all models may have come during the last round
+            actions += self.close_if_complete(tick)
+        return actions
 
     def resign(self) -> None:
         """Forget all clients, because the node begins a round as a client itself."""
+        self._own_base = 0
         self._models = {}
         self._late = {}
         self._usual = 0
@@ -148,7 +176,8 @@ class Hub(Part):
         If nodes can drift apart, a node that cannot use the message sends an empty answer, to spare
         the client a long wait.
         """
-        if self._rule.phase is Phase.COLLECTING:
+        is_next = self._rule.global_models is not None and message.source in self._models
+        if self._rule.phase is Phase.COLLECTING and not is_next:
             self._models[message.source] = message
         elif not self._rule.pace.in_step:
             if not self._keeps_late_models():
@@ -160,20 +189,39 @@ class Hub(Part):
         """Count the hub's own model as if a client had sent it."""
         rule = self._rule
         vector = self._variant.to_send(event)
-        own = Message(MODEL, rule.node, rule.node, self._cycle, event.tick, vector, self._weight)
+        number = NAMES * self._own_base + self._weight
+        own = Message(MODEL, rule.node, rule.node, self._cycle, event.tick, vector, number)
         if rule.phase is Phase.COLLECTING:
             rule.model = event.model
             self._models[rule.node] = own
             self._recorder.sent(vector)
+            if self._waits_for_own_model():
+                return self.close_if_complete(event.tick)
         elif self._keeps_late_models():
             self._late[rule.node] = own
         return []
+
+    def close_if_complete(self, tick: int) -> list[Action]:
+        """End the wait for clients if enough have sent.
+
+        If rounds overlap, the hub's last answers must first have left its link, which it needs to
+        average with the other hubs.
+        """
+        rule = self._rule
+        if not self.has_quorum():
+            return []
+        if rule.global_models is not None and tick < rule.uploads_until:
+            rule.wake = rule.uploads_until
+            return []
+        return self.close(tick)
 
     def close(self, tick: int) -> list[Action]:
         """Average the models that have arrived, and begin to average with the other hubs."""
         rule = self._rule
         hubs = self.agreement
         models = [model for _, model in sorted(self._models.items()) if model.payload is not None]
+        if rule.global_models is not None:
+            models = [rule.global_models.rebased(model) for model in models]
         weights = [min(model.number, HEAVIEST) or 1 for model in models]
         average, accepted = rule.average.sift([model.payload for model in models], weights)
         if len(accepted) < len(models):
@@ -219,8 +267,9 @@ class Hub(Part):
             requests = [message for message in self._models.values() if message.payload is None]
             return [self._empty_answer(tick, request) for request in requests]
         # An answer has the cycle of the message that it answers.
+        name = 0 if rule.global_models is None else rule.global_models.name
         return [
-            message_of((GLOBAL_MODEL, rule.node, client, message.cycle, tick, result, 0))
+            message_of((GLOBAL_MODEL, rule.node, client, message.cycle, tick, result, name))
             for client, message in sorted(self._models.items())
         ]
 
@@ -234,6 +283,9 @@ class Hub(Part):
             rule.model = own.payload  # a step towards its own model does not make a global model
         else:
             self._take(result)
+            if rule.global_models is not None:
+                numbers = (rule.node, tick) if group is None else (group.epoch,)
+                rule.global_models.add(name_for(*numbers), result)
         if not only_own:
             rule.record_update(tick, self._cycle, models)
             if own is not None:

@@ -33,6 +33,10 @@ class OuterStep(Variant):
         self._rule.record = self._rule.record._replace(outer=copy.copy(self.outer))
         return self.outer.step(average)
 
+    def expected_step(self, average: np.ndarray) -> np.ndarray:
+        # Only hubs have the moments of Adam.
+        return average if isinstance(self.outer, Adam) else self.outer.step(average)
+
     def take(self, vector: np.ndarray) -> np.ndarray:
         self.outer.take(vector)
         return vector

@@ -1,12 +1,15 @@
 """What HEAL's client and hub share: the hub's answer, the phases of a round, and the node's rule."""
 
 import weakref
+from collections.abc import Sequence
 from enum import Enum, auto
 from typing import ClassVar
 
-from healmpi.algorithms.heal.settings import HealSettings
+from healmpi.algorithms.heal.global_models import GlobalModels
+from healmpi.algorithms.heal.settings import AT_RANDOM, HealSettings
 from healmpi.messages import CLIENTS, kind
 from healmpi.node import Rule
+from healmpi.node.hubs import KnownHub
 from healmpi.state import Stateful
 
 GLOBAL_MODEL = kind("global_model", carries_model=True, serves=CLIENTS)
@@ -37,6 +40,24 @@ class RuleWithHubs(Rule):
 
     settings: HealSettings
     phase: Phase
+
+    global_models: GlobalModels | None = None
+    """The node's last global models, if its rounds overlap."""
+
+    def choose_hubs(self, hubs: Sequence[KnownHub], count: int) -> Sequence[KnownHub]:
+        """Return the hubs to which a client sends its model: at least one, and at most `count`.
+
+        By default it follows `rule.hub_choice`.
+
+        - hubs: those that the client knows, at least one
+        - count: `rule.fanout`, but no more than there are hubs
+        """
+        if self.settings.hub_choice == AT_RANDOM:
+            chosen: list[KnownHub] = self.rng.sample(hubs, count)
+            return chosen
+        by_id = sorted(hubs)
+        first = int(self.overlay.place() * len(hubs))
+        return [by_id[(first + step) % len(hubs)] for step in range(count)]
 
 
 class Part(Stateful):

@@ -20,7 +20,9 @@ from healmpi.algorithms.heal import agreement, takeover
 from healmpi.algorithms.heal.agreement import ATTEMPT_TICKS, Agreement, attempt_time
 from healmpi.algorithms.heal.client import Client
 from healmpi.algorithms.heal.drawn_rounds import DrawingServer, DrawnClient
+from healmpi.algorithms.heal.eager_client import eager
 from healmpi.algorithms.heal.exchange import EXCHANGE_TICKS, HUB_AVERAGE, HubExchange
+from healmpi.algorithms.heal.global_models import GlobalModels
 from healmpi.algorithms.heal.hub import Hub
 from healmpi.algorithms.heal.hub_averaging import HubAveraging
 from healmpi.algorithms.heal.outer_step import OuterStep
@@ -28,6 +30,7 @@ from healmpi.algorithms.heal.recording import Averaging, Recorder
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL, STANDBY_MODEL, Phase, RuleWithHubs
 from healmpi.algorithms.heal.scaffold import Scaffold
 from healmpi.algorithms.heal.settings import (
+    AT_RANDOM,
     BY_HUBS,
     BY_MODELS,
     BY_SAMPLES,
@@ -37,6 +40,7 @@ from healmpi.algorithms.heal.settings import (
     check_learner,
     check_samples,
     resolved,
+    trains_ahead,
 )
 from healmpi.algorithms.heal.takeover import LatestModel
 from healmpi.algorithms.heal.variant import Variant
@@ -81,7 +85,7 @@ class Heal(RuleWithHubs):
     common_model: ClassVar[bool] = True
     client_class: ClassVar[type[Client]] = Client
     hub_class: ClassVar[type[Hub]] = Hub
-    unsaved: ClassVar[frozenset[str]] = frozenset(("phase", "averagings"))
+    unsaved: ClassVar[frozenset[str]] = frozenset(("phase", "averagings", "global_models"))
     not_owned: ClassVar[frozenset[str]] = frozenset(("averagings",))
 
     averagings: list[Averaging] | None = None
@@ -102,6 +106,8 @@ class Heal(RuleWithHubs):
         self.trains_as_hub = setup.settings.hubs_train
         if setup.joins and setup.settings.newcomers_ask:
             self._requests = MOST_REQUESTS
+        if trains_ahead(setup):
+            self.global_models = GlobalModels(setup.buffers)
         most = self.largest_weight(setup.settings, setup.nodes)
         counts = setup.samples if setup.settings.weighting == BY_SAMPLES else 1
         self._variant = self._variant_for(setup)
@@ -111,7 +117,8 @@ class Heal(RuleWithHubs):
     def _roles(self, setup: Setup, among_hubs: HubAveraging) -> tuple[Client, Hub]:
         common = self, setup, self._variant, self._recorder
         if not setup.server_draws:
-            client = self.client_class(*common)
+            kind = eager(self.client_class) if trains_ahead(setup) else self.client_class
+            client = kind(*common)
             return client, self.hub_class(*common, among_hubs, client.take)
         self._latest = LatestModel(self, self._variant)
         return DrawnClient(*common, self._latest), DrawingServer(*common, among_hubs, self._latest)
@@ -186,8 +193,8 @@ class Heal(RuleWithHubs):
                 actions += client.receive(tick, message)
             else:
                 of_hubs.append(message)
-        if self.phase is Phase.COLLECTING and hub.has_quorum():
-            actions += hub.close(tick)
+        if self.phase is Phase.COLLECTING:
+            actions += hub.close_if_complete(tick)
         elif client.has_all_answers():
             client.finish(tick)
         if of_hubs:
@@ -196,7 +203,7 @@ class Heal(RuleWithHubs):
 
     def alarm(self, tick: int) -> list[Action]:
         if self.phase is Phase.AWAITING:
-            self._as_client.finish(tick)
+            return self._as_client.alarm(tick)
         return self._as_hub.alarm(tick) if self.phase in (Phase.COLLECTING, Phase.AGREEING) else []
 
     def averaged(self, event: GroupAveraged) -> list[Action]:
@@ -257,6 +264,10 @@ class Heal(RuleWithHubs):
             return None
         kinds = takeover.KINDS if topology.static else (*takeover.KINDS, STANDBY_MODEL)
         return DrawnRounds(kinds, takeover.SEARCH_TICKS, by_server=True)
+
+    @classmethod
+    def needs_guidance(cls, settings: HealSettings) -> bool:
+        return settings.hub_choice != AT_RANDOM or cls.choose_hubs is not Heal.choose_hubs
 
     @classmethod
     def fetches_model(cls, settings: HealSettings) -> bool:

@@ -37,6 +37,10 @@ NEXT = "next"
 DROP = "drop"
 """What happens to a model that arrives too late."""
 
+AT_RANDOM = "random"
+EVENLY = "even"
+"""How a client chooses its hubs."""
+
 HEAVIEST = 2**31 - 1
 """Largest weight in a message between hubs, where weights are sent as 32-bit numbers."""
 
@@ -70,6 +74,12 @@ class HealSettings(Section):
     title: ClassVar[str] = "rule"
     fanout: int = fanout_option()
     weighting: str = weighting_option()
+    hub_choice: str = option(
+        AT_RANDOM,
+        "How a client chooses among Elevator's hubs. 'random': anew in each round, as published. "
+        "'even': so that all hubs have equally many clients, which stay with them.",
+        choices=(AT_RANDOM, EVENLY),
+    )
     delta_ticks: int = option(
         1,
         "delta: number of ticks that a hub waits for models after the overlay step. In simulated and "
@@ -118,7 +128,7 @@ class HealSettings(Section):
         1.0,
         "Simulated and real time: a hub stops collecting before delta once it has models from "
         "this share of the clients of its last round. With 0 it waits until delta, and so it does "
-        "with 1 on Elevator, where clients choose their hub anew in each round.",
+        "with 1 if clients choose their hub anew in each round (`hub_choice`).",
         low=0.0,
         high=1.0,
     )
@@ -128,6 +138,12 @@ class HealSettings(Section):
         "With `trains_on`: whether a client keeps an answer that arrives after its next model was "
         "sent, and adopts it if no newer one comes in time. All algorithms with hubs or servers "
         "that set `trains_on` also set this.",
+    )
+    trains_ahead: bool = option(
+        False,
+        "With `run.seconds` or random phases: whether a client trains and sends its next update "
+        "while it waits for its answer, so that two rounds overlap. Each update is then one round "
+        "old. It takes the place of `trains_on` and `keeps_answers`.",
     )
     participation: float = participation_option()
     outer: str = outer_option()
@@ -200,3 +216,18 @@ def sent_weight(setup: Setup) -> int:
 def trains_on(setup: Setup) -> bool:
     """Whether `trains_on` is set and has an effect."""
     return setup.settings.trains_on and not setup.pace.in_step
+
+
+def trains_ahead(setup: Setup) -> bool:
+    """Whether `trains_ahead` is set and has an effect.
+
+    A ledger rules it out, since a hub would average other models than those that were signed.
+    """
+    settings = setup.settings
+    is_possible = setup.pace.self_timed and can_overlap(settings) and not setup.has_ledger
+    return settings.trains_ahead and is_possible
+
+
+def can_overlap(settings: HealSettings) -> bool:
+    """Whether each client sends one plain model to one hub in each round."""
+    return settings.participation == 1.0 and settings.fanout == 1 and not settings.control_variates

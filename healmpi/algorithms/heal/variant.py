@@ -32,6 +32,10 @@ class Variant(Part):
         """Hub: return what it brings to the other hubs, given the average of its clients."""
         return average
 
+    def expected_step(self, average: np.ndarray) -> np.ndarray:
+        """Client: return what a hub's `step` would make of this average, as far as it can know."""
+        return average
+
     def take(self, vector: np.ndarray) -> np.ndarray:
         """Return the model in a global vector that the node continues from."""
         return vector

@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from healmpi.algorithms.codecs.codec import TOPK
-from healmpi.algorithms.heal.settings import P2P
+from healmpi.algorithms.heal.settings import P2P, can_overlap
 from healmpi.algorithms.outer_optimizers import ADAM, MOMENTUM, NESTEROV, NONE, YOGI
 from healmpi.config.effects.conditions import Condition, Fact, OneOf, ProtocolRun, listed, with_any
 from healmpi.config.effects.table import ALWAYS, Needs, NeedsTable, declared_in, each
@@ -13,6 +13,7 @@ from healmpi.config.protocol.sections import PROTOCOL_SECTIONS, TIMED
 from healmpi.config.resolution.averages import AVERAGED
 from healmpi.learning.privacy.options import NODE, SAMPLE
 from healmpi.messages import GROUP_REDUCTION
+from healmpi.overlay.elevator import Elevator
 
 PROTOCOL_CATALOGUES: dict[str, Mapping[str, Any]] = {
     "topology.name": TOPOLOGIES,
@@ -64,6 +65,13 @@ CAN_DRAW = Fact(
 CLIENTS_WAIT = Fact(
     "runs whose server does not draw its clients", lambda run: not run.chosen.server_begins_rounds
 )
+ON_ELEVATOR = Fact("runs on Elevator", lambda run: isinstance(run.chosen.topology, Elevator))
+HAS_SCORES = Fact("runs whose hubs have scores", lambda run: run.chosen.topology.has_scores)
+SELF_TIMED = Fact("runs with run.seconds or random phases", lambda run: run.chosen.self_timed)
+CAN_OVERLAP = Fact(
+    "runs without a ledger in which each client sends one plain model in each round",
+    lambda run: can_overlap(run.chosen.rule_settings) and not run.chosen.has_ledger,
+)
 PRIVATE = OneOf("privacy.unit", (SAMPLE, NODE))
 
 
@@ -74,6 +82,8 @@ def _of_algorithms() -> dict[str, Needs]:
         **each("topology", "name factory"),
         "topology.options": (with_any("topology.factory"),),
         "topology.heals": (CAN_HEAL,),
+        "elevator.hub_score": (HAS_TIME, with_any("topology.heals")),
+        "elevator.hub_margin": (HAS_SCORES,),
         "elevator.lift_cycle": (lifts,),
         "elevator.lift_every": (with_any("elevator.lift_cycle"),),
         "elevator.lift_generator": (with_any("elevator.lift_cycle"),),
@@ -89,6 +99,8 @@ def _of_algorithms() -> dict[str, Needs]:
         **each("rule", adaptive, OneOf("rule.outer", (ADAM, YOGI))),
         **each("rule", "late quorum longest_wait left_out", HAS_TIME),
         "rule.trains_on": (HAS_TIME, CLIENTS_WAIT),
+        "rule.hub_choice": (ON_ELEVATOR,),
+        "rule.trains_ahead": (SELF_TIMED, CAN_OVERLAP),
         "rule.server_draws": (CAN_DRAW,),
         "rule.exact_copies": (Fact("runs with rule.codec", lambda run: run["rule.codec"] != NONE),),
         "rule.keeps_answers": (HAS_TIME, with_any("rule.trains_on"), CLIENTS_WAIT),

@@ -14,6 +14,7 @@ from healmpi.config.protocol.sections import REALTIME
 from healmpi.config.resolution.draft import Draft, refuse_changed
 from healmpi.messages import GROUP_REDUCTION, Kind
 from healmpi.node import Rule
+from healmpi.overlay.elevator import Elevator
 from healmpi.overlay.topology import Topology
 from healmpi.settings import UsageError, field_names
 
@@ -40,6 +41,9 @@ def resolve_topology(draft: Draft, choice: Choice, nodes: int) -> Topology:
         topology: Topology = kind(settings, nodes, seed)
     if kind.can_heal:
         topology.heals = draft.sections["topology"].heals
+    if isinstance(topology, Elevator) and topology.has_own_scores and not topology.heals:
+        why = f"as published, Elevator gives the seats of {choice.label}'s hubs back to lower ids"
+        raise draft.sections["topology"].refusal("heals", f"expected true with a hub_score; {why}")
     return topology
 
 
@@ -64,6 +68,7 @@ def resolve_rule(draft: Draft, topology: Topology) -> tuple[type[Rule], Any]:
     draft.settle("rule", choice, settings)
     with choice.called("round_ticks"):
         rule.round_ticks(settings)
+    topology.guides_clients = rule.needs_guidance(settings)
     _check_codec(draft, choice, settings)
     return rule, settings
 

@@ -13,7 +13,8 @@ start of the cycle:
 A node never sends a message to itself. If its view contains its own id, its own view counts as an
 answer. With `counts_itself`, its own view also counts in its first cycle and when peers are silent.
 
-This is the published protocol. By default a node also has the steps of healing.py.
+This is the published protocol. By default a node also has the steps of healing.py. In heal+ its
+messages carry more numbers, for succession.py and guidance.py.
 
 Simpler variants do not agree on hubs. With 1000 nodes and one hub, that is so if ties between ids
 are broken at random, or if `backward_age` is below 3. If nodes forget silent peers after one cycle,
@@ -21,7 +22,7 @@ and half of all nodes crash, every second run lacks a hub for ever.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, fields
 from itertools import chain
 from typing import ClassVar
@@ -31,27 +32,31 @@ import numpy as np
 from healmpi import streams
 from healmpi.messages import ASKERS, VIEW, Kind, Message, kind, message_of, to_each
 from healmpi.node import Overlay
+from healmpi.node.hubs import KnownHub
+from healmpi.overlay.elevator.guidance import Guidance
 from healmpi.overlay.elevator.healing import HEALING_KINDS, HUBS_REPLY, HUBS_REQUEST, Healing
 from healmpi.overlay.elevator.lift import GENERATORS, JAVA, successors
+from healmpi.overlay.elevator.succession import NOBODY, Succession
 from healmpi.overlay.sampling import key_of, random_numbers, sample, sample_numbers
 from healmpi.overlay.topology import view_size_option
 from healmpi.settings import Section, option
 from healmpi.state import Configured
 
 CACHE_REQUEST = kind("cache_request")
-"""Request for the view of a peer."""
+"""Request for the view of a peer. number: the sender's score, see succession.py."""
 
 CACHE_REPLY = kind("cache_reply", ids_mean=VIEW)
-"""Answer: the view (ids)."""
+"""Answer: the view (ids). number: the sender's score."""
 
 BACKWARD_REQUEST = kind("backward_request")
-"""Request for the nodes that have recently asked a peer for its view."""
+"""Request for the nodes that have recently asked a peer for its view. number: see guidance.py."""
 
 BACKWARD_REPLY = kind("backward_reply", ids_mean=ASKERS)
 """Answer to BACKWARD_REQUEST.
 
 - payload: some of the nodes that have asked (ids)
-- number: 1 if the sender considers itself a hub and `confirms_hubs` is set
+- number: its lowest bit is 1 if the sender considers itself a hub and `confirms_hubs` is set. For
+  the other bits see guidance.py. A hub that gives its seat away sends -1 - successor instead
 """
 
 KINDS = (CACHE_REQUEST, CACHE_REPLY, BACKWARD_REQUEST, BACKWARD_REPLY)
@@ -60,6 +65,10 @@ ASK_HUBS = "hubs"
 ASK_VIEW = "view"
 ASK_NEIGHBOURS = "neighbours"
 """Which nodes are asked for the nodes that have contacted them (`elevator.backward_contacts`)."""
+
+NO_SCORE = "none"
+BY_LINK = "link"
+"""What makes a node a good hub (`elevator.hub_score`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +111,19 @@ class ElevatorSettings(Section):
         "models only to confirmed hubs. If false (as published), clients choose among all hubs "
         "in their view, even while the views disagree.",
     )
+    hub_score: str = option(
+        NO_SCORE,
+        "What makes a node a good hub. 'none': nothing, as published. 'link': the slower direction "
+        "of its link, and that it accepts connections. A hub then gives its seat to a better node.",
+        choices=(NO_SCORE, BY_LINK),
+    )
+    hub_margin: float = option(
+        0.25,
+        "By which share a node's score must be higher than a hub's to get its seat. Each change of "
+        "hubs delays a round.",
+        low=0.0,
+        high=1000.0,
+    )
     lift_cycle: int = option(
         0,
         "Lift: cycle in which all nodes replace their hubs by pseudo-randomly chosen "
@@ -140,6 +162,8 @@ class ElevatorNode(Overlay):
     - keys: random keys of the run
     - nodes: number of nodes in the run
     - healing: keeps its hubs and finds other groups; None: the node is as published
+    - succession: passes its seat on to a node with a better score; None: nodes have no scores
+    - guidance: helps clients to choose their hubs; None: they choose at random
 
     Attributes:
 
@@ -159,6 +183,7 @@ class ElevatorNode(Overlay):
     __slots__ = (
         "_answered_before",
         "_asked",
+        "_contacted_at",
         "_counted",
         "_cycle",
         "_expected",
@@ -171,12 +196,14 @@ class ElevatorNode(Overlay):
         "answers",
         "backward",
         "confirmed",
+        "guidance",
         "healing",
         "lifts",
         "node",
         "nodes",
         "pool",
         "settings",
+        "succession",
         "view",
     )
 
@@ -185,6 +212,7 @@ class ElevatorNode(Overlay):
             "answers",
             "_asked",
             "confirmed",
+            "_contacted_at",
             "_counted",
             "_expected",
             "pool",
@@ -202,6 +230,8 @@ class ElevatorNode(Overlay):
         keys: RandomKeys,
         nodes: int = 0,
         healing: Healing | None = None,
+        succession: Succession | None = None,
+        guidance: Guidance | None = None,
     ):
         if node in view or len(set(view)) != len(view):
             raise ValueError(
@@ -212,6 +242,8 @@ class ElevatorNode(Overlay):
         self._keys = keys
         self.nodes = nodes
         self.healing = healing
+        self.succession = succession
+        self.guidance = guidance
         self.lifts = True
         self.view: tuple[int, ...] = tuple(view)
         self.backward: dict[int, int] = {}
@@ -226,6 +258,7 @@ class ElevatorNode(Overlay):
         self._silent: frozenset[int] = frozenset()
         self._preferred: tuple[int, ...] = ()
         self._counted = False  # whether the views of this cycle have been counted
+        self._contacted_at = 0  # the tick of this cycle's BACKWARD_REQUESTs
         self._expected = 0  # number of answers that have not arrived yet
         self.pool: dict[int, tuple[int, ...]] = {}
         self._shuffled_askers: tuple[int, ...] = ()
@@ -257,6 +290,19 @@ class ElevatorNode(Overlay):
             hubs = tuple(hub for hub in hubs if hub != self.node)
         return tuple(hub for hub in hubs if hub in self.confirmed) or hubs
 
+    def known_hubs(self) -> list[KnownHub]:
+        return super().known_hubs() if self.guidance is None else self.guidance.known_hubs()
+
+    def place(self) -> float:
+        return super().place() if self.guidance is None else self.guidance.place
+
+    def note_chosen(self, hubs: Sequence[int]) -> None:
+        if self.guidance is not None:
+            self.guidance.chosen = tuple(hubs)
+
+    def clients(self) -> Set[int] | None:
+        return None if self.guidance is None else self.guidance.clients
+
     def is_hub(self) -> bool:
         """Whether the node considers itself a hub."""
         return self.node in self.hubs()
@@ -274,15 +320,30 @@ class ElevatorNode(Overlay):
     def advance(self, offset: int, tick: int, cycle: int) -> list[Message]:
         """Perform the step of the tick that is `offset` ticks after the start of the cycle."""
         if offset == 0:
-            requests = to_each(self.ask(cycle), CACHE_REQUEST, self.node, cycle, tick)
+            peers = self.ask(cycle)
+            requests = to_each(peers, CACHE_REQUEST, self.node, cycle, tick, None, self.score)
             if self.healing is not None:
                 targets = self.healing.ask(cycle, self.view)
                 requests += to_each(targets, HUBS_REQUEST, self.node, cycle, tick, self.hubs())
             return requests
         if offset == 2:
-            return to_each(self.select_hubs(), BACKWARD_REQUEST, self.node, self._cycle, tick)
+            self._contacted_at = tick
+            return [self._backward_request(hub, tick) for hub in self.select_hubs()]
         self.renew()
         return []
+
+    @property
+    def score(self) -> int:
+        """The node's score as the `number` of a message; 0 if nodes have none."""
+        return 0 if self.succession is None else self.succession.number
+
+    def is_client_of(self, hub: int) -> int:
+        """Return the `number` of a BACKWARD_REQUEST."""
+        return int(self.guidance is not None and hub in self.guidance.chosen)
+
+    def _backward_request(self, hub: int, tick: int) -> Message:
+        number = self.is_client_of(hub)
+        return message_of((BACKWARD_REQUEST, self.node, hub, self._cycle, tick, None, number))
 
     def has_all(self) -> bool:
         """Whether all requests of this step have been answered."""
@@ -296,6 +357,8 @@ class ElevatorNode(Overlay):
         self.pool = {}
         self._shuffled_askers = ()
         self.confirmed = set()
+        if self.succession is not None:
+            self.succession.begin_cycle(cycle)
         self._asked = self.view
         counts_itself = self.settings.counts_itself and self._is_new
         self._is_new = False
@@ -319,6 +382,10 @@ class ElevatorNode(Overlay):
         asks = self.settings.backward_contacts
         targets = self._best_ids(self.settings.view_size if asks == ASK_VIEW else hub_count)
         self._preferred = tuple(targets[:hub_count])
+        if self.succession is not None:
+            self.succession.choose_successor(self._preferred)
+        if self.guidance is not None:
+            self.guidance.line_up(self._preferred, self.node in self._preferred)
         if asks == ASK_NEIGHBOURS:
             targets = [peer for peer in self.view if peer in self.answers]
         if self.node in targets:
@@ -406,7 +473,7 @@ class ElevatorNode(Overlay):
         nodes.
         """
         self._answered_before = tuple(sorted(self.answers))
-        view = list(self._preferred)
+        view = self._new_hubs()
         excluded = {*view, self.node, *self._silent}
         if not self._cycle % self.settings.backward_age:
             self._recent_askers()  # most nodes are never asked for this list, so clean it up here
@@ -434,6 +501,18 @@ class ElevatorNode(Overlay):
         if self.healing is not None:
             views = (self.answers[peer] for peer in self._asked if peer in self.answers)
             self.healing.find_rivals(views, self.hubs(), self._silent)
+        if self.guidance is not None:
+            self.guidance.end_cycle(self.confirmed_hubs())
+
+    def _new_hubs(self) -> list[int]:
+        """Return the selected hubs, or the successors that they have named."""
+        if self.succession is None or not self.succession.handovers:
+            return list(self._preferred)
+        hubs = self.succession.after_handovers(self._preferred, self._silent)
+        if self.settings.confirms_hubs:
+            # A successor learns of its seat in this very step, and a refused one leaves a hub.
+            self.confirmed.update(self.succession.handovers, self.succession.handovers.values())
+        return sorted(hubs)
 
     def _pooled_ids(self) -> list[Sequence[int]]:
         """Return the hubs' answers: lists of nodes that have contacted them."""
@@ -448,39 +527,74 @@ class ElevatorNode(Overlay):
 
     # Answers.
 
-    def receive(self, tick: int, messages: Iterable[Message]) -> list[Message]:
+    def receive(self, tick: int, messages: Sequence[Message]) -> list[Message]:
         """Answer requests, and store answers of this cycle. Answers of other cycles are ignored."""
         replies = []
         node = self.node
         view = self.view
         cycle = self._cycle
-        for message_kind, source, _, asked_in, _, payload, is_hub in messages:
+        score = self.score
+        has_numbers = self.succession is not None or self.guidance is not None
+        if self.guidance is not None:
+            # All that come together enter the line before any is told its place.
+            for message in messages:
+                if message.kind == BACKWARD_REQUEST:
+                    self.guidance.take_request(message.source, message.number)
+        for message_kind, source, _, asked_in, _, payload, number in messages:
             if message_kind == CACHE_REQUEST:
                 self.backward[source] = asked_in
-                replies.append(message_of((CACHE_REPLY, node, source, asked_in, tick, view, 0)))
+                if has_numbers:
+                    self.note_askers({source: number})
+                replies.append(message_of((CACHE_REPLY, node, source, asked_in, tick, view, score)))
             elif message_kind == CACHE_REPLY:
                 if asked_in == cycle:
                     self.answers[source] = payload
+                    if self.guidance is not None:
+                        self.guidance.scores[source] = number
                     if not self._counted:  # an answer after the count is too late
                         self._expected -= 1
             elif message_kind == BACKWARD_REQUEST:
                 askers = self.some_askers(self._random_start(source, asked_in))
-                confirms = int(self.settings.confirms_hubs and self.considers_itself_hub())
+                report = self.report_to(source)
                 replies.append(
-                    message_of((BACKWARD_REPLY, node, source, asked_in, tick, askers, confirms))
+                    message_of((BACKWARD_REPLY, node, source, asked_in, tick, askers, report))
                 )
             elif message_kind == BACKWARD_REPLY:
                 if asked_in == cycle:
                     self.pool[source] = payload
                     self._expected -= 1
-                    if is_hub:
-                        self.confirmed.add(source)
+                    self.take_report(source, number, tick - self._contacted_at)
             elif message_kind == HUBS_REQUEST:
                 hubs = self.compare_hubs(source, asked_in, payload)
                 replies.append(message_of((HUBS_REPLY, node, source, asked_in, tick, hubs, 0)))
             elif self.healing is not None:
                 self.healing.take_reply(source, payload)
         return replies
+
+    def note_askers(self, scores: Mapping[int, int]) -> None:
+        """Note the senders of CACHE_REQUESTs, with the `number` of each."""
+        if self.succession is not None:
+            self.succession.heard.update(scores)
+        if self.guidance is not None:
+            self.guidance.askers.update(scores)
+
+    def report_to(self, source: int) -> int:
+        """Return the `number` of a BACKWARD_REPLY."""
+        if self.succession is not None and self.succession.successor != NOBODY:
+            return -1 - self.succession.successor
+        confirms = int(self.settings.confirms_hubs and self.considers_itself_hub())
+        return confirms if self.guidance is None else confirms + self.guidance.report_to(source)
+
+    def take_report(self, hub: int, number: int, ticks: int) -> None:
+        """Note the `number` of a BACKWARD_REPLY. ticks: how long the answer has taken."""
+        if number < 0:
+            if self.succession is not None:
+                self.succession.handovers[hub] = -1 - number
+            return
+        if number % 2:
+            self.confirmed.add(hub)
+        if self.guidance is not None:
+            self.guidance.take_reply(hub, number, ticks)
 
     def compare_hubs(self, source: int, cycle: int, hubs: Sequence[int]) -> tuple[int, ...]:
         """Handle a HUBS_REQUEST that was sent in this cycle. Returns the answer."""

@@ -1,8 +1,8 @@
 """Elevator: random views in which hubs emerge by preferential attachment.
 
 Source: arXiv 2406.07946, and M. A. Legheraba's PhD thesis, chapter 4. docs/algorithms.md explains
-the algorithm, and healing.py what healmpi adds to it. The step is computed in three ways, which
-give the same bits:
+the algorithm, and healing.py, succession.py and guidance.py what healmpi adds to it. The step is
+computed in three ways, which give the same bits:
 
 - by messages: node.py in this folder
 - for all nodes of one process, without messages: `Elevator.advance_all`. With 100 nodes and a
@@ -28,12 +28,15 @@ import numpy as np
 from healmpi import streams
 from healmpi.messages import ASKERS, VIEW, Kind
 from healmpi.node import ALONE, HUBS, PEERS, Overlay
+from healmpi.node.hubs import Candidate
 from healmpi.overlay.contacts import contacts_key, draw_contacts
+from healmpi.overlay.elevator.guidance import Guidance
 from healmpi.overlay.elevator.healing import HEALING_KINDS, Healing
 from healmpi.overlay.elevator.lift import successors
 from healmpi.overlay.elevator.node import (
     BACKWARD_REPLY,
     BACKWARD_REQUEST,
+    BY_LINK,
     CACHE_REPLY,
     CACHE_REQUEST,
     KINDS,
@@ -43,6 +46,7 @@ from healmpi.overlay.elevator.node import (
     ElevatorSettings,
     RandomKeys,
 )
+from healmpi.overlay.elevator.succession import Succession
 from healmpi.overlay.sampling import key_of, keys_of, random_numbers, sample, sample_numbers
 from healmpi.overlay.topology import (
     AlterIds,
@@ -56,6 +60,9 @@ from healmpi.overlay.topology import (
 from healmpi.settings import Section, UsageError
 
 DEFAULT_HUB_COUNT = 5
+
+ROUND_TRIP = 2
+"""Ticks from a request to its answer, in lockstep."""
 
 
 class Elevator(Topology):
@@ -105,6 +112,25 @@ class Elevator(Topology):
         self._keys = RandomKeys.of(seed)
         self._contacts_key = contacts_key(seed)
 
+    def hub_score(self, node: Candidate) -> float:
+        """Return how good a hub the node would be: at least 0, and higher is better.
+
+        Each node computes its own score in each cycle. By default it follows `elevator.hub_score`.
+        """
+        if self.settings.hub_score == BY_LINK and node.accepts_connections:
+            return min(node.up_mbit, node.down_mbit)
+        return 0.0
+
+    @property
+    def has_own_scores(self) -> bool:
+        """Whether a subclass has replaced `hub_score`."""
+        return type(self).hub_score is not Elevator.hub_score
+
+    @property
+    def has_scores(self) -> bool:
+        # As published, a successor would lose its seat to a lower id in the next cycle.
+        return self.heals and (self.settings.hub_score == BY_LINK or self.has_own_scores)
+
     def most_targets(self, needs: str) -> tuple[int, str] | None:
         if needs == HUBS:
             return self.hubs_wanted, f"expected at most elevator.hub_count ({self.hubs_wanted})"
@@ -118,7 +144,14 @@ class Elevator(Topology):
         if self.heals:
             contacts = draw_contacts(self._contacts_key, start)
             healing = Healing(start.node, contacts, self.settings.hub_count)
-        return ElevatorNode(start.node, self.settings, view, self._keys, self.nodes, healing)
+        succession = None
+        if self.has_scores:
+            itself = start.itself or Candidate(start.node)
+            succession = Succession(itself, self.hub_score, self.settings.hub_margin)
+        guidance = Guidance(start.node) if self.guides_clients else None
+        return ElevatorNode(
+            start.node, self.settings, view, self._keys, self.nodes, healing, succession, guidance
+        )
 
     def vectorized(
         self, hosted: range, allgather: Callable[[Any], list[Any]], first_cycle: int, threads: int
@@ -188,6 +221,8 @@ class Elevator(Topology):
                 comparisons.answer(node)
         if comparisons is not None:
             comparisons.count(tally)
+        if self.has_scores or self.guides_clients:
+            _pass_scores(overlays)
         source, target = _pairs(_ids_of(overlays), requests)
         kinds = CACHE_REQUEST, CACHE_REPLY
         count_requests(tally, kinds, source, target, ids=0, answer_ids=np.array(sizes, np.int64))
@@ -220,7 +255,9 @@ class Elevator(Topology):
                 sizes.append(-1)
         kinds = BACKWARD_REQUEST, BACKWARD_REPLY
         count_requests(tally, kinds, source, target, ids=0, answer_ids=np.array(sizes, np.int64))
-        if self.settings.confirms_hubs:
+        if self.has_scores or self.guides_clients:
+            _pass_reports(overlays, contacts)
+        elif self.settings.confirms_hubs:
             hubs = {node for node, overlay in overlays.items() if overlay.considers_itself_hub()}
             for overlay, asked_hubs in zip(overlays.values(), contacts, strict=True):
                 overlay.confirmed = hubs.intersection(asked_hubs)
@@ -278,6 +315,38 @@ class _Comparisons:
         """Count the messages that would have been sent."""
         source, target, ids, answer_ids = np.array(self._sizes, np.int64).reshape(-1, 4).T
         count_requests(tally, HEALING_KINDS, source, target, ids, answer_ids)
+
+
+def _pass_scores(overlays: Mapping[int, ElevatorNode]) -> None:
+    """Pass on the numbers of this cycle's CACHE_REQUESTs and their answers, without messages."""
+    scores = {node: overlay.score for node, overlay in overlays.items()}
+    askers: dict[int, dict[int, int]] = {node: {} for node in overlays}
+    for node, overlay in overlays.items():
+        answered = {peer: scores[peer] for peer in overlay.answers if peer != node}
+        for peer in answered:
+            askers[peer][node] = scores[node]
+        if overlay.guidance is not None:
+            overlay.guidance.scores = answered
+    for node, overlay in overlays.items():
+        overlay.note_askers(askers[node])
+
+
+def _pass_reports(overlays: Mapping[int, ElevatorNode], contacts: Sequence[Sequence[int]]) -> None:
+    """Pass on the numbers of this cycle's BACKWARD_REQUESTs and their answers, without messages.
+
+    contacts: for each node, those that it has asked
+    """
+    requests = [
+        (overlay, overlays[hub])
+        for overlay, hubs in zip(overlays.values(), contacts, strict=True)
+        for hub in hubs
+        if hub in overlays
+    ]
+    for client, hub in requests:
+        if hub.guidance is not None:
+            hub.guidance.take_request(client.node, client.is_client_of(hub.node))
+    for client, hub in requests:
+        client.take_report(hub.node, hub.report_to(client.node), ROUND_TRIP)
 
 
 def _ids_of(overlays: Mapping[int, ElevatorNode]) -> np.ndarray:

@@ -319,7 +319,7 @@ def _from_8(host: State, run: Run) -> State:
         elif {"_step_at", "_offset", "_learns"} <= own.keys():  # a node in the middle of a cycle
             state["own"] = {"_is_due": False, "_link_free": 0} | own
         elif {"backward", "_unanswered"} <= own.keys():  # Elevator
-            own["healing"] = None
+            own |= dict.fromkeys(("healing", "succession", "guidance"))
         elif {"entries", "_rng", "size"} <= own.keys():  # Newscast
             own["search"] = None
         elif _is_fedbuff(state) and (first_cycle := own.pop("_whole_from", 0)):
