@@ -15,7 +15,7 @@ A client takes the median of the places that it is told, so a minority of hubs c
 
 import statistics
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 from healmpi.node import TICKS_IN_S
 from healmpi.node.hubs import KnownHub
@@ -94,11 +94,23 @@ class Guidance(Stateful):
         """Note a BACKWARD_REPLY. ticks: how long ago the node sent its request."""
         self._replies[source] = number, ticks
 
-    def end_cycle(self, hubs: Iterable[int]) -> None:
-        """Keep what the hubs have reported in this cycle, until the next one ends."""
+    def end_cycle(self, hubs: Iterable[int], confirmed: Container[int]) -> None:
+        """Keep what the hubs have reported in this cycle, until the next one ends.
+
+        A hub whose answer is lost stays as it was, since its clients would all go to others.
+
+        - hubs: the hubs in the new view
+        - confirmed: those that a client may send to, by this cycle's answers
+        """
+        before = {known[0]: known for known in self._known}
         places = []
         self._known = []
         for hub in hubs:
+            if hub in before and hub not in self._replies:
+                self._known.append(before[hub])
+                continue
+            if hub not in confirmed:
+                continue
             number, ticks = self._replies.get(hub, (0, 0))
             clients, place = divmod(number // 2, PLACES)
             score = score_of(self.scores.get(hub, 0))

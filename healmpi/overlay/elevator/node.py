@@ -502,7 +502,7 @@ class ElevatorNode(Overlay):
             views = (self.answers[peer] for peer in self._asked if peer in self.answers)
             self.healing.find_rivals(views, self.hubs(), self._silent)
         if self.guidance is not None:
-            self.guidance.end_cycle(self.confirmed_hubs())
+            self.guidance.end_cycle(self.hubs(), self.confirmed_hubs())
 
     def _new_hubs(self) -> list[int]:
         """Return the selected hubs, or the successors that they have named."""
