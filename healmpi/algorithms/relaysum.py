@@ -105,7 +105,9 @@ class RelaySum(Rule):
         for tree, peer in self._links:
             mean, count = self._mean(self._parts(tree, without=peer))
             number = -count if tree else count
-            sent.append(Message(MODEL, self.node, peer, self._round_number, event.tick, mean, number))
+            sent.append(
+                Message(MODEL, self.node, peer, self._round_number, event.tick, mean, number)
+            )
         return sent + self.receive(event.tick, ())
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:

@@ -89,6 +89,9 @@ class Client(Part):
         """Send a vector, or else a request, to some hubs, and wait for their global models."""
         rule = self._rule
         chosen = self._choose_hubs()
+        # No hub waits for a newcomer, which needs the global model and a training first.
+        is_new = vector is None and rule.updated_in is None
+        rule.overlay.note_chosen(() if is_new else chosen)
         self._asked = frozenset(chosen)
         self._has_sent = vector is not None
         rule.phase = Phase.AWAITING
@@ -113,9 +116,7 @@ class Client(Part):
                 f"choose_hubs returned {chosen!r} for node {rule.node}; expected a list of 1 to "
                 f"{count} different entries of its argument `hubs`"
             )
-        ids = sorted(hub.id for hub in chosen)
-        rule.overlay.note_chosen(ids)
-        return ids
+        return sorted(hub.id for hub in chosen)
 
     def answer_time(self, tick: int) -> int:
         """Return how many ticks the client waits for the global models of its hubs."""

@@ -31,6 +31,7 @@ from healmpi.algorithms.heal.recording import Recorder
 from healmpi.algorithms.heal.roles import BACK, GLOBAL_MODEL, Part, Phase, RuleWithHubs
 from healmpi.algorithms.heal.settings import HEAVIEST, NEXT, HealSettings, sent_weight, trains_on
 from healmpi.algorithms.heal.variant import Variant
+from healmpi.algorithms.participation import MODEL_REQUEST
 from healmpi.messages import MODEL, Message, message_of, to_each
 from healmpi.node import NEVER, Action, GroupAbandoned, GroupAveraged, Setup, Trained
 from healmpi.node.pace import Pace
@@ -43,7 +44,9 @@ class Hub(Part):
     - take: lets the node continue from a global model
     """
 
-    unsaved: ClassVar[frozenset[str]] = frozenset(("_begun", "_models", "_late", "_take", "_is_training", "_own_base"))
+    unsaved: ClassVar[frozenset[str]] = frozenset(
+        ("_begun", "_models", "_late", "_take", "_is_training", "_own_base")
+    )
     not_owned: ClassVar[frozenset[str]] = frozenset(("_take",))
 
     _is_training = False  # whether it has begun a training in this round
@@ -176,10 +179,17 @@ class Hub(Part):
         If nodes can drift apart, a node that cannot use the message sends an empty answer, to spare
         the client a long wait.
         """
-        is_next = self._rule.global_models is not None and message.source in self._models
-        if self._rule.phase is Phase.COLLECTING and not is_next:
+        rule = self._rule
+        known = rule.global_models
+        if known is not None and known.newest is not None and message.kind == MODEL_REQUEST:
+            # Rounds overlap, so a newcomer need not begin with the next one.
+            return [
+                self._empty_answer(tick, message)._replace(payload=known.newest, number=known.name)
+            ]
+        is_next = known is not None and message.source in self._models
+        if rule.phase is Phase.COLLECTING and not is_next:
             self._models[message.source] = message
-        elif not self._rule.pace.in_step:
+        elif not rule.pace.in_step:
             if not self._keeps_late_models():
                 return [self._empty_answer(tick, message)]
             self._late[message.source] = message
