@@ -39,6 +39,7 @@ OWN_SHARE = np.float32(1 / 3)
 
 With all of it, a client drifts towards its own data for two trainings, and skewed data need a
 quarter more rounds. With none, two updates cover the same ground, and long trainings overshoot.
+An outer optimizer's momentum builds up any overshoot, so with one the client expects all of it.
 """
 
 Sent = tuple[int, int, np.ndarray]
@@ -82,9 +83,10 @@ class EagerClient(Client):
 
     def _guess(self, base: np.ndarray) -> np.ndarray:
         """Return the model to which the next update will probably be added."""
+        share = 1 if self._variant.takes_steps else OWN_SHARE
         model = base
         for _, _, update in self._under_way.values():
-            average = self._global_models.moved(model, OWN_SHARE * update, base)
+            average = self._global_models.moved(model, share * update, base)
             model = self._variant.expected_step(average)
         if self._kept is None:
             return model
