@@ -26,6 +26,7 @@ import pandas as pd
 from healmpi_analysis import results
 from healmpi_analysis.errors import AnalysisError
 from healmpi_analysis.files import stored_options
+from healmpi_analysis.inherited_options import in_usual_sections
 from healmpi_analysis.results import parts, peer_log, reader
 from healmpi_analysis.results.integrity import DIGEST, FAULTS, Passed, damage_of, table_of
 from healmpi_analysis.results.joining import Joined, joined
@@ -279,7 +280,8 @@ def open_merged(path: Path) -> h5py.File:
 def _facts(path: Path, root: Upgraded | Joined) -> Facts:
     attrs, cycles, summary = root.attrs, root["cycles"], root["summary"]
     kinds, phases = (tuple(map(text, cycles[name][:])) for name in ("kind", "phase"))
-    config = stored_options.read(table_of(root["config"].attrs["json"]))
+    stored = stored_options.read(table_of(root["config"].attrs["json"]))
+    config, provenance = in_usual_sections(stored, printable(root["provenance"].attrs))
     return Facts(
         path=path,
         nodes=int(attrs["nodes"]),
@@ -287,7 +289,7 @@ def _facts(path: Path, root: Upgraded | Joined) -> Facts:
         view_size=int(attrs["view_size"]),
         hub_count=int(attrs["hub_count"]),
         complete=bool(attrs["complete"]),
-        provenance=printable(root["provenance"].attrs),
+        provenance=provenance,
         verdict=summary.attrs["verdict"],
         reasons=tuple(map(text, summary.attrs["reasons"])),
         kinds=kinds,
@@ -301,7 +303,7 @@ def _facts(path: Path, root: Upgraded | Joined) -> Facts:
         epsilons={name: float(summary[name][()]) for name in EPSILONS if name in summary},
         healing={name: float(summary[name][()]) for name in HEALING if name in summary},
         config=printable(config),
-        config_hash=stored_options.config_hash(config),
+        config_hash=stored_options.config_hash(stored),
     )
 
 

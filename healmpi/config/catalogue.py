@@ -28,7 +28,6 @@ from healmpi.config.protocol.catalogue import Choice as Choice
 from healmpi.config.protocol.catalogue import ChosenProtocol
 from healmpi.config.protocol.catalogue import NamedFile as NamedFile
 from healmpi.config.protocol.catalogue import name_of as name_of
-from healmpi.config.protocol.catalogue import naming_options as naming_options
 from healmpi.config.protocol.catalogue import own as own
 from healmpi.datasets import formats
 from healmpi.datasets.data import Data

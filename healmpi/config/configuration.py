@@ -8,7 +8,7 @@ it loads data only if the number of nodes follows from their owners.
 
 import dataclasses
 import functools
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -19,6 +19,7 @@ from healmpi.config.data_owners import count_owners
 from healmpi.config.effects import needs
 from healmpi.config.effects.run import Run
 from healmpi.config.identity import INPUT_FILES, Identity, defaults_in
+from healmpi.config.protocol.catalogue import INHERITABLE
 from healmpi.config.protocol.sections import sections_of
 from healmpi.config.resolution import local, steps
 from healmpi.config.resolution.averages import AVERAGED
@@ -30,6 +31,8 @@ from healmpi.plugins.finding import beside, path_of
 from healmpi.settings import (
     Section,
     UsageError,
+    fields_of,
+    hints_of,
     override,
     read_toml,
     table_of,
@@ -64,7 +67,13 @@ class Config:
     def _with(
         self, sections: dict[str, Any], chosen: Chosen | None, files: LocalFiles | None = None
     ) -> Config:
-        return Config(sections, chosen, self._folder, files, self.given)
+        usual_names = chosen.usual_names if chosen else {}
+        # A value that its usual section cannot hold is still in `options`.
+        stays = stored_options.by_name(
+            {title: {"options": sections[title].options} for title in INHERITABLE}
+        )
+        given = {name if name in stays else usual_names.get(name, name) for name in self.given}
+        return Config(sections, chosen, self._folder, files, frozenset(given))
 
     @property
     def chosen(self) -> Chosen:
@@ -104,7 +113,8 @@ class Config:
         with beside(self._folder):
             if self.data.local:
                 return (self if self._local else self.with_local_files())._resolved_locally()
-            owners = count_owners(self.sections) if steps.has_node_per_owner(self.sections) else 0
+            counts_owners = steps.has_node_per_owner(self.sections, self.given)
+            owners = count_owners(self.sections) if counts_owners else 0
             return self._with(*steps.resolve(self.sections, self.given, ranks, owners))
 
     def _resolved_locally(self) -> Config:
@@ -149,7 +159,7 @@ class Config:
         The configuration need not be resolved. Raises UsageError.
         """
         with beside(self._folder):
-            return steps.fixed_nodes(self.sections)
+            return steps.fixed_nodes(self.sections, self.given)
 
     def fitted(self, nodes: int) -> Config:
         """A copy with this number of nodes, whatever was set.
@@ -206,7 +216,10 @@ class Config:
         given = {title: table_of(section) for title, section in self.chosen.given.items()}
         table = stored_options.with_values(given, {"run.nodes": self.run.nodes, **values})
         # While the copy is resolved, the values count as set, so that no automatic one wins.
-        settled = self.given | {name for name in values if name.endswith(".hubs_train")}
+        inherited = self.chosen.usual_names.values()
+        settled = self.given | {
+            name for name in values if name in inherited or name.endswith(".hubs_train")
+        }
         copy = Config(sections_of(table, SECTIONS), None, self._folder, self.chosen.local, settled)
         return dataclasses.replace(copy.resolve(), given=self.given)
 
@@ -255,7 +268,8 @@ class Config:
         if sources is None:
             sources = self.code_sources() | self.chosen.file_sources()
         edited = frozenset(key for file in self.run.edited_files for key in self.digests_of(file))
-        return Identity(self.stored_table(), sources, self.given, self.unused, edited)
+        table = self.stored_table()
+        return Identity(table, sources, self.given, self.unused, edited, self.chosen.usual_names)
 
     def code_sources(self) -> dict[str, str]:
         """The part of `Identity.sources` that is known without reading data."""
@@ -284,9 +298,28 @@ class Config:
         found = {}
         for what, choice in self._chosen.choices.items():
             section, name = places.get(what, (what, "options"))
-            if choice.own and section == title and dataclasses.fields(choice.settings):
-                found[name] = choice.settings
+            if (
+                choice.own
+                and section == title
+                and (table := getattr(self.sections[title], name, {}))
+            ):
+                found[name] = _only(choice.settings, table)
         return found
+
+
+def _only(settings: Section, names: Collection[str]) -> Section:
+    """A section with only these options of another one."""
+    kind = type(settings)
+    if len(names) == len(fields_of(kind)):
+        return settings
+    kept = [
+        (name, hints_of(kind)[name], field(metadata=item.metadata))
+        for name, item in fields_of(kind).items()
+        if name in names
+    ]
+    part = dataclasses.make_dataclass(kind.__name__, kept, bases=(Section,), frozen=True)
+    section: Section = part(**{name: getattr(settings, name) for name in names})
+    return section
 
 
 def overridden(table: Mapping[str, Any], overrides: Sequence[str]) -> dict[str, Any]:

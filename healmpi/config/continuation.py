@@ -16,7 +16,8 @@ def kept_defaults(config: Config, stored: Identity) -> dict[str, Any]:
     They are those that the user has set in neither. There are none if more than these differ.
     """
     # The automatic number of nodes is that of a job's ranks, see `OutputPath.nodes`.
-    fixed = config.given | stored.given | {"run.nodes"}
+    usual_names = config.chosen.usual_names
+    fixed = {usual_names.get(name, name) for name in config.given | stored.given} | {"run.nodes"}
     try:
         config, kept = _with_stored(config, stored.config, fixed)
     except UsageError:
@@ -48,7 +49,7 @@ def _with_stored(
 
     - fixed: the options that stay as they are
     """
-    there, values = Identity(stored, {}), by_name(stored)
+    there, values = Identity(stored, {}), config.identity({}).values_in(stored)
     common = values.keys() & by_name(config.to_table()).keys()
     kept: dict[str, Any] = {}
     # A value can give another option an effect, or another automatic value.

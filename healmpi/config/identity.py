@@ -44,6 +44,7 @@ class Identity:
     - given: the options that the user has set, named as in `stored_options.by_name`
     - unused: the options that have no effect; they may differ in another run
     - edited: the keys of the digests that may differ, because of `run.edited_files`
+    - usual_names: see `ChosenProtocol.usual_names`; unknown for a stored run
     """
 
     config: Table
@@ -51,6 +52,7 @@ class Identity:
     given: frozenset[str] = field(default=frozenset(), compare=False)
     unused: frozenset[str] = field(default=frozenset(), compare=False)
     edited: frozenset[str] = field(default=frozenset(), compare=False)
+    usual_names: Mapping[str, str] = field(default_factory=dict, compare=False)
 
     @staticmethod
     def stored(text: str, facts: Mapping[str, Any]) -> Identity:
@@ -81,13 +83,16 @@ class Identity:
 
     def differing(self, there: Identity) -> dict[str, Any]:
         """The options with an effect that have other values in another run, with those values."""
-        mine, theirs = by_name(self.config), by_name(there.config)
-        # A custom rule may have inherited an option that the other run is too old to have.
-        for name, first in stored_options.first_defaults()["rule"].items():
-            if f"rule.options.{name}" in mine:
-                theirs.setdefault(f"rule.options.{name}", first)
+        mine, theirs = self.values_in(self.config), self.values_in(there.config)
         names = (name for name in mine | theirs if name not in self.unused)
         return {name: theirs.get(name) for name in names if mine.get(name) != theirs.get(name)}
+
+    def values_in(self, config: Table) -> dict[str, Any]:
+        """The values of this run or of another one, named as in `stored_options.by_name`.
+
+        An inherited option has its usual name, also if the run has stored it in `options`.
+        """
+        return by_name(stored_options.with_usual_names(config, self.usual_names))
 
     def changed_files(self, there: Identity) -> list[str]:
         """The keys of the digests that differ in another run."""
@@ -114,7 +119,7 @@ class Identity:
             if _decides_the_end(self.config, option):
                 why = ", and run.until_goal depends on it"
             if why or effect not in passed_over:
-                now = by_name(self.config).get(option)
+                now = self.values_in(self.config).get(option)
                 yield f"{option} was {before!r} but is now {now!r}{why}"
         for name in self.changed_files(there):
             if name not in self.edited:

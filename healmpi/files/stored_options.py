@@ -202,6 +202,20 @@ def with_values(table: Table, values: Mapping[str, Any]) -> Table:
     return found
 
 
+def with_usual_names(table: Table, usual_names: Mapping[str, str]) -> Table:
+    """A copy of a configuration, with the options that custom classes inherit in their sections.
+
+    - usual_names: 'rule.options.fanout' -> 'rule.fanout', and so on
+    """
+    found = copy.deepcopy(table) if usual_names else table
+    places = _places(found)
+    for option, usual in usual_names.items():
+        place, _, name = option.rpartition(".")
+        if name in places.get(place, ()):
+            places[usual.partition(".")[0]][name] = places[place].pop(name)
+    return found
+
+
 def _places(table: Table) -> dict[str, Any]:
     """The sections, the options that are tables, and the entries of the fault plan, by name."""
     places = dict(table)

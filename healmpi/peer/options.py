@@ -42,7 +42,7 @@ from healmpi.peer.declared_options import (
 )
 from healmpi.peer.round.views import Codec
 from healmpi.peer.step_options import StepOptions
-from healmpi.settings import UsageError
+from healmpi.settings import UsageError, fields_of
 from healmpi.transport.clock import TICKS_IN_S
 
 LOG = logging.getLogger("healmpi.peer")
@@ -196,17 +196,19 @@ def _config_of(table: Mapping[str, Any], folder: Path | None) -> ProtocolConfig:
     _check_names(table)
     # A file may have a section of a run, as long as that is empty.
     filled = {title: section for title, section in protocol_table(table).items() if section}
-    config = ProtocolConfig.resolved(filled, folder)
-    if config.topology.name == Elevator.name:
+    given = {f"{title}.{name}" for title in table for name, _ in shared_options(table, title)}
+    config = ProtocolConfig.resolved(filled, folder, given)
+    if _has_automatic_views(config):
         # A run shortens its views if it has few nodes, but run.nodes is not the size of a team.
         usual = {"view_size": min(DEFAULT_VIEW_SIZE, config.run.nodes - 1)}
         filled["topology"] = usual | filled.get("topology", {})
-        config = ProtocolConfig.resolved(filled, folder)
+        config = ProtocolConfig.resolved(filled, folder, given)
     for option in OPTIONS:
         section = config.sections[option.title]
         if option.if_zero and not getattr(section, option.field):
             raise section.refusal(option.field, option.if_zero)
     algorithms.check(config, table)
+    _check_inherited(config, table)
     if config.privacy.epsilon and not table["privacy"].get("trainings"):
         why = "it needs privacy.trainings in a Peer, which does not know how long your loop is"
         raise config.privacy.refusal("epsilon", why)
@@ -216,6 +218,26 @@ def _config_of(table: Mapping[str, Any], folder: Path | None) -> ProtocolConfig:
     if config.privacy.unit != NONE:
         require_opacus(config.privacy)
     return config
+
+
+def _has_automatic_views(config: ProtocolConfig) -> bool:
+    """Whether the topology has Elevator's options, and no default size of views of its own."""
+    settings = config.chosen.topology.settings
+    if not isinstance(settings, Elevator.Settings):
+        return False
+    return not fields_of(type(settings))["view_size"].default
+
+
+def _check_inherited(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
+    """Raise UsageError if a custom class has changed an inherited option that a Peer fixes."""
+    for name, usual in config.chosen.usual_names.items():
+        title, _, field = name.split(".")
+        fixed = algorithms.FIXED_OPTIONS.get(field)
+        value = getattr(config.chosen.choices[title].settings, field)
+        if fixed is not None and value != fixed.value:
+            option = name if field in table[title].get("options", {}) else usual
+            allowed = str(fixed.value).lower()
+            raise UsageError(option, value, f"expected {allowed} in a Peer: {fixed.why}")
 
 
 def _check_names(table: Mapping[str, Any]) -> None:

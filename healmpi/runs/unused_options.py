@@ -53,7 +53,7 @@ def check_all(config: Config) -> None:
     refusals.check_faults(config)
     check_general(config)
     choice, section = config.chosen.choices["rule"], config.rule
-    if not choice.own:
+    if not choice.own or choice.inherited:  # these get notes, as the shipped rules do
         return
     shipped = {name for rule in RULES.values() for name in field_names(rule.Settings)}
     shipped.remove("codec")  # some declare it, but it packs the messages of any rule
@@ -89,7 +89,7 @@ def check_general(config: Config) -> None:
         return
     unused, is_sure = _rehearsed(config, asked)
     for name in unused:
-        option = f"rule.options.{name}" if name == PARTICIPATION else f"rule.{name}"
+        option = choice.names[name] if name == PARTICIPATION else f"rule.{name}"
         what = NEEDED[name][0]
         if is_sure:
             why = f"it has no effect, since {choice.label} never uses {what} in a trial"

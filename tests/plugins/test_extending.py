@@ -825,12 +825,12 @@ def test_a_data_set_with_an_unknown_model_is_rejected(inside, tmp_path):
         )
 
 
-def test_options_of_a_derived_class_have_their_own_section(inside):
+def test_a_refusal_names_an_inherited_option_as_the_user_has_written_it(inside):
     derived = ["topology.factory=derived:SameElevator"]
     assert "topology.options.hub_count = 99" in rejection_of(
         *derived, "topology.options.hub_count=99"
     )
-    assert "elevator.hub_count = 3 is not allowed" in rejection_of(*derived, "elevator.hub_count=3")
+    assert "elevator.hub_count = 99 is not" in rejection_of(*derived, "elevator.hub_count=99")
 
 
 def test_a_vector_that_was_sent_cannot_be_changed(inside, tmp_path):

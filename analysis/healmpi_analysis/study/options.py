@@ -24,32 +24,58 @@ _IN_WORDS = re.compile(
 
 _WITHOUT_EFFECT = ("results.", "limits.")
 
+_INHERITED_IN = {
+    "rule": "rule.factory",
+    "topology": "topology.factory",
+    "elevator": "topology.factory",
+}
+"""The sections from which a custom class can inherit options, and the option that names the class."""
+
+_GENERAL = ("name", "heals", "server_draws", "failures_abort")
+"""Fields of these sections that belong to no class."""
+
 
 def further_options(run: Record) -> list[str]:
     """Return 'name = value' for each option that has an effect, and is not told in words.
 
     These are the options that the user has set, and all that a custom class declares: a reader
-    cannot look up their defaults.
+    cannot look up their defaults. Nor does the name of a custom class imply the options that it
+    inherits, so those that differ from their first default are there too.
     """
     config, provenance = run.facts.config, run.facts.provenance
     values = stored_options.by_name(config)
     given = stored_options.given_in(provenance, config)
     unused = stored_options.unused_in(provenance)
+    inherited = _inherited(config)
     return [
         f"{name} = {_shown(value)}"
         for name, value in values.items()
-        if (name in given or _is_custom(name))
+        if (name in given or name in inherited or _is_custom(name))
         and name not in unused
         and not name.startswith(_WITHOUT_EFFECT)
         and not _is_told(name, value, run)
     ]
 
 
+def _inherited(config: stored_options.Table) -> set[str]:
+    """The options in the sections of a custom topology or rule that differ from their first default."""
+    changed = stored_options.by_name(stored_options.changed(config))
+    return {
+        f"{section}.{field}"
+        for section, factory in _INHERITED_IN.items()
+        for field in config[section]
+        if factory in changed and f"{section}.{field}" in changed and field not in _GENERAL
+    }
+
+
 def _is_custom(name: str) -> bool:
-    """Whether a custom class declares the option, and has not inherited it from a shipped one."""
+    """Whether the option is in a table of a custom class."""
     section, *tables, field = name.split(".")
-    is_in_table = bool(tables) and tables[0].endswith("options")
-    return is_in_table and field not in stored_options.first_defaults().get(section, {})
+    if not (tables and tables[0].endswith("options")):
+        return False
+    # A custom data set, task or model has there also what it inherits from a shipped one.
+    is_of_algorithm = section in _INHERITED_IN and tables[0] == "options"
+    return is_of_algorithm or field not in stored_options.first_defaults().get(section, {})
 
 
 def _is_told(name: str, value: Any, run: Record) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from healmpi.config.protocol.catalogue import ChosenProtocol
+from healmpi.config.protocol.catalogue import INHERITABLE, ChosenProtocol, ancestors_of
 from healmpi.node import HUBS, SLICES
 from healmpi.overlay.static import Star
 
@@ -23,6 +23,16 @@ class ProtocolRun:
         """The value of 'section.field'."""
         title, name = option.split(".")
         return getattr(self.sections[title], name)
+
+    def values_of(self, option: str) -> tuple[Any, ...]:
+        """The value of 'section.field', and what else it counts as.
+
+        A custom topology or rule also counts as the shipped ones whose options it has inherited.
+        """
+        title, name = option.split(".")
+        if name == "name" and title in INHERITABLE and self.chosen.choices[title].inherited:
+            return self[option], *ancestors_of(title, type(self.chosen.choices[title].settings))
+        return (self[option],)
 
     @property
     def has_hubs(self) -> bool:
@@ -48,7 +58,7 @@ class OneOf:
     refuses: bool = False
 
     def holds(self, run: ProtocolRun) -> bool:
-        return run[self.option] in self.values
+        return any(value in self.values for value in run.values_of(self.option))
 
     @property
     def text(self) -> str:

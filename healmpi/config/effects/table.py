@@ -7,8 +7,7 @@ from typing import Any
 
 from healmpi.algorithms.averages.robust_base import Centred
 from healmpi.config.effects.conditions import Condition, OneOf, ProtocolRun, listed
-from healmpi.config.protocol.catalogue import ALGORITHMS
-from healmpi.config.protocol.sections import TIMED
+from healmpi.config.resolution.inheritance import options_of_algorithm
 from healmpi.settings import Section, field_names, full_name
 
 Needs = tuple[Condition, ...]
@@ -114,8 +113,7 @@ def applies_to(condition: Condition) -> str:
 
 
 def _set_options(sections: Mapping[str, Any]) -> Iterator[str]:
-    algorithm = ALGORITHMS.get(sections["run"].algorithm)
-    options = algorithm.options_if(sections["clock"].kind in TIMED) if algorithm else {}
+    options = options_of_algorithm(sections)
     for title, section in sections.items():
         implied = options.get(title, {})
         kind: type = type(section)

@@ -13,7 +13,7 @@ A custom class is named as "module:Name".
 import contextlib
 import functools
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from importlib import resources
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -51,6 +51,30 @@ TOPOLOGIES = discover(overlay, Topology, skipped=["healmpi.overlay.elevator.arra
 # Only the compiler's process imports the kernel, and with it numba.
 RULES = discover(algorithms, Rule, skipped=["healmpi.algorithms.codecs.kernel"])
 AVERAGES = discover(averages, Average)
+
+INHERITABLE: dict[str, Mapping[str, Any]] = {"topology": TOPOLOGIES, "rule": RULES}
+"""By section: the shipped classes whose options a custom class takes from their usual sections."""
+
+
+def ancestors_of(title: str, settings: type[Section]) -> dict[str, type[Section]]:
+    """The shipped classes whose Settings these are or derive from: name -> their Settings.
+
+    - title: the section that names the class
+    """
+    return {
+        name: shipped.Settings
+        for name, shipped in INHERITABLE.get(title, {}).items()
+        if fields(shipped.Settings) and issubclass(settings, shipped.Settings)
+    }
+
+
+def inherited_by(title: str, settings: type[Section]) -> dict[str, str]:
+    """The options that Settings have from shipped classes: field -> 'section.field'."""
+    return {
+        item.name: full_name(ancestor, item)
+        for ancestor in ancestors_of(title, settings).values()
+        for item in fields(ancestor)
+    }
 
 
 class Algorithm(NamedTuple):
@@ -108,6 +132,8 @@ class Choice:
     - settings: its options
     - own: whether it is custom
     - source: the file of a custom one
+    - inherited: the options that a custom one has from a shipped one: field -> 'section.field'
+    - names: what messages call the options of a custom one, by field
     """
 
     option: str
@@ -116,6 +142,8 @@ class Choice:
     settings: Any
     own: bool = False
     source: Source | NamedFile = NO_SOURCE
+    inherited: Mapping[str, str] = field(default_factory=dict)
+    names: Mapping[str, str] = field(default_factory=dict)
 
     def refusal(self, allowed: str) -> UsageError:
         """The exception to raise if the class cannot be used."""
@@ -131,11 +159,8 @@ class Choice:
         if not self.own:
             yield
             return
-        table, factory, _ = self.option.rpartition(".factory")
         try:
-            with naming_options(
-                type(self.settings), f"{table}.options" if factory else f"{self.option}_options"
-            ):
+            with naming_options(type(self.settings), self.names):
                 yield
         except Exception as error:
             if isinstance(error, (UsageError, *passed)):
@@ -144,35 +169,52 @@ class Choice:
             raise self.refusal(reason) from error
 
 
-def own(option: str, text: str, base: type | None, table: dict[str, Any], options: str) -> Choice:
+def settings_class(option: str, text: str, base: type | None) -> type[Section]:
+    """The Settings of the custom class or function that an option names. Raises UsageError."""
+    kind = getattr(find(option, text, base), "Settings", NoSettings)
+    check_settings(option, text, kind)
+    return kind
+
+
+def own(
+    option: str,
+    text: str,
+    base: type | None,
+    table: dict[str, Any],
+    options: str,
+    elsewhere: Mapping[str, str] = {},
+) -> Choice:
     """The custom class or function that an option names.
 
     - text: value of the option, "module:Name"
     - base: class that it must inherit from; None: any
     - table: values of its options
     - options: name of the option that contains `table`
+    - elsewhere: the names of the options that are not written there, by field
 
     Raises UsageError.
     """
     custom = find(option, text, base)
-    kind = getattr(custom, "Settings", NoSettings)
-    check_settings(option, text, kind)
-    with naming_options(kind, options):
+    kind = settings_class(option, text, base)
+    names = {item.name: f"{options}.{item.name}" for item in fields(kind)} | dict(elsewhere)
+    with naming_options(kind, names):
         settings = from_table(kind, table, options)
     # The file is read now, since it may change while the run is in progress.
-    return Choice(option, text, custom, settings, True, source_of(custom, text))
+    return Choice(option, text, custom, settings, True, source_of(custom, text), names=names)
 
 
 @contextlib.contextmanager
-def naming_options(kind: type[Section], options: str) -> Iterator[None]:
-    """Context manager: errors about custom options name them as the user wrote them."""
-    names = {full_name(kind, item): item.name for item in fields(kind)}
+def naming_options(kind: type[Section], names: Mapping[str, str]) -> Iterator[None]:
+    """Context manager: errors about custom options name them as the user wrote them.
+
+    - names: these names, by field
+    """
+    written = {full_name(kind, item): names[item.name] for item in fields(kind)}
     try:
         yield
     except UsageError as error:
         name, value, allowed = error.args
-        name = f"{options}.{names[name]}" if name in names else name
-        raise UsageError(name, value, allowed) from None
+        raise UsageError(written.get(name, name), value, allowed) from None
 
 
 def _has_one_server_each(topology: Topology) -> bool:
@@ -215,6 +257,15 @@ class ChosenProtocol:
     renews_ids: bool = False
     self_timed: bool = False
     drawn_rounds: DrawnRounds | None = None
+
+    @property
+    def usual_names(self) -> dict[str, str]:
+        """For each inherited option, such as 'rule.options.fanout', its usual name: 'rule.fanout'."""
+        return {
+            f"{title}.options.{name}": option
+            for title in INHERITABLE
+            for name, option in self.choices[title].inherited.items()
+        }
 
     @property
     def server_draws(self) -> bool:

@@ -1,6 +1,6 @@
 """Resolves the protocol: by itself for a Peer, and as the first step of a run's configuration."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -12,6 +12,7 @@ from healmpi.config.protocol.sections import PROTOCOL_SECTIONS, sections_of
 from healmpi.config.resolution.algorithm import resolve_rule, resolve_topology, topology_choice
 from healmpi.config.resolution.averages import resolve_average
 from healmpi.config.resolution.draft import Draft
+from healmpi.files.stored_options import by_name
 from healmpi.plugins.finding import beside
 from healmpi.settings import UsageError
 
@@ -31,9 +32,16 @@ class ProtocolConfig(ProtocolRun):
         return self.sections[title]
 
     @staticmethod
-    def resolved(table: Mapping[str, Any], folder: Path | None) -> ProtocolConfig:
-        """Resolve nested tables. folder: that of their file. Raises UsageError."""
-        draft = Draft(sections_of(table, PROTOCOL_SECTIONS))
+    def resolved(
+        table: Mapping[str, Any], folder: Path | None, given: Collection[str] | None = None
+    ) -> ProtocolConfig:
+        """Resolve nested tables. Raises UsageError.
+
+        - folder: that of their file
+        - given: the options in them that the user has set; None: all
+        """
+        sections = sections_of(table, PROTOCOL_SECTIONS)
+        draft = Draft(sections, None, by_name(table) if given is None else given)
         with beside(folder):
             topology = topology_choice(draft)
             draft.set("run", nodes=count_nodes(draft.sections["run"].nodes, topology))

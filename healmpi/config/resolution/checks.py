@@ -70,7 +70,7 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
 
 
 def _in_effect(draft: Draft) -> dict[str, Any]:
-    """The sections, with the values of the options that custom classes have inherited."""
+    """The sections, with the values of the options of custom classes that have the same names."""
     found = {title: SimpleNamespace(**table_of(one)) for title, one in draft.sections.items()}
     for settings in (draft.choices[what].settings for what in ("topology", "rule")):
         for item in dataclasses.fields(settings):
@@ -157,6 +157,8 @@ def _check_ledger(draft: Draft, chosen: Chosen) -> None:
     if chosen.rule is not Heal:
         names = ", ".join(name for name, one in ALGORITHMS.items() if one.rule == Heal.name)
         why = f"the ledger is for hubs and servers that average in rounds, as in {names}"
+        if issubclass(chosen.rule, Heal):
+            why = "nodes check the round of the shipped rule, which a subclass may have changed"
         label = draft.choices["rule"].label
         raise ledger.refusal("kind", f"expected {NO_LEDGER!r} with rule.name = {label!r}; {why}")
     if restarts.are_planned(plan.events_of(draft.sections["faults"])):

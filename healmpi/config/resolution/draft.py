@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 import dataclasses
-import functools
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
-from healmpi.config.protocol.catalogue import ALGORITHMS, AUTO, CUSTOM, Choice, own
-from healmpi.config.protocol.sections import TIMED
+from healmpi.config.protocol.catalogue import (
+    AUTO,
+    CUSTOM,
+    Choice,
+    inherited_by,
+    own,
+    settings_class,
+)
+from healmpi.config.resolution import inheritance
 from healmpi.settings import (
     Section,
     UsageError,
     fields_of,
-    full_name,
     pick,
     put_back,
-    table_of,
     title_of,
 )
 
@@ -27,16 +31,23 @@ if TYPE_CHECKING:
 class Draft:
     """A configuration that is being resolved. The given sections are not changed.
 
-    - given: the sections by title
+    - given: the sections by title; inherited options are moved to their usual sections
     - sections: the same, with the values that have been filled in so far
     - local: with `data.local`, the files of all ranks
+    - set_by_user: the names of the options that the user has set
     - choices: what the options name, as far as it is known
     """
 
-    def __init__(self, sections: Mapping[str, Any], local: LocalFiles | None = None):
+    def __init__(
+        self,
+        sections: Mapping[str, Any],
+        local: LocalFiles | None = None,
+        set_by_user: Collection[str] = (),
+    ):
         self.given = sections
         self.sections = dict(sections)
         self.local = local
+        self.set_by_user = frozenset(set_by_user)
         self.choices: dict[str, Choice] = {}
 
     @property
@@ -55,7 +66,7 @@ class Draft:
             raise choice.refusal(f"resolve() must return the class's Settings, not {found}")
         self.choices[title] = dataclasses.replace(choice, settings=settings)
         if choice.own:
-            self.set(title, options=table_of(settings))
+            self.sections = inheritance.with_settings(self.sections, title, self.choices[title])
         else:
             put_back(settings, self.sections)
         self.set(title, **{named_by: CUSTOM if choice.own else choice.label})
@@ -83,12 +94,26 @@ class Draft:
 
     def custom(self, title: str, base: type | None) -> Choice:
         """The class that the `factory` of a section names."""
-        section = self.sections[title]
-        named = functools.partial(own, f"{title}.factory", section.factory, base)
-        choice = named(section.options, f"{title}.options")
-        if inherited := self._take_from_algorithm(type(choice.settings)):
-            choice = named(inherited | section.options, f"{title}.options")
-        self._check_place(title, choice)
+        section, option = self.sections[title], f"{title}.factory"
+        kind = settings_class(option, section.factory, base)
+        inherited = inherited_by(title, kind)
+        further = [item for item in dataclasses.fields(kind) if item.name not in inherited]
+
+        values = inheritance.values_set(self.sections, inherited, self.set_by_user)
+        values |= self._take_from_algorithm(kind, further)
+        values |= section.options
+        elsewhere = {
+            name: usual for name, usual in inherited.items() if name not in section.options
+        }
+        choice = own(option, section.factory, base, values, f"{title}.options", elsewhere)
+        choice = dataclasses.replace(choice, inherited=inherited)
+
+        self._check_place(title, choice, further)
+        if moved := inherited.keys() & section.options.keys():
+            inheritance.check_one_value(self.sections, title, choice, self.set_by_user)
+            written = self.given[title].options
+            self.given = inheritance.with_values(self.given, title, inherited, written)
+            self.set_by_user |= {inherited[name] for name in moved}
         return choice
 
     def shipped(self, title: str, catalogue: Mapping[str, Any], name: str, option: str) -> Choice:
@@ -128,35 +153,36 @@ class Draft:
         kind = catalogue[name]
         return Choice(option, name, kind, pick(kind.Settings, self.sections))
 
-    def _take_from_algorithm(self, kind: type[Section]) -> dict[str, Any]:
-        """Remove the options that a custom class has inherited and the algorithm has set.
+    def _take_from_algorithm(
+        self, kind: type[Section], further: list[dataclasses.Field]
+    ) -> dict[str, Any]:
+        """Remove the options that the algorithm has set and a custom class declares by itself.
 
         Returns their values.
         """
-        algorithm = ALGORITHMS.get(self.sections["run"].algorithm)
-        options = algorithm.options_if(self.sections["clock"].kind in TIMED) if algorithm else {}
-        inherited = {}
-        for item in dataclasses.fields(kind):
+        options = inheritance.options_of_algorithm(self.sections)
+        taken = {}
+        for item in further:
             title = title_of(kind, item)
             value = options.get(title, {}).get(item.name)
             if value is None:
                 continue
             section: Any = self.sections.get(title)
             if not hasattr(section, item.name):  # a Peer lacks most options of `learner`
-                inherited[item.name] = value
+                taken[item.name] = value
             elif getattr(section, item.name) == value:
-                inherited[item.name] = value
+                taken[item.name] = value
                 self.set(title, **{item.name: getattr(type(section)(), item.name)})
-        return inherited
+        return taken
 
-    def _check_place(self, title: str, choice: Choice) -> None:
-        """Raise UsageError if an option of a custom class is set in a section of the configuration.
+    def _check_place(self, title: str, choice: Choice, further: list[dataclasses.Field]) -> None:
+        """Raise UsageError if an option that a custom class declares by itself is set in a section.
 
         This can happen if a shipped class has an option with the same name.
         """
         kind = type(choice.settings)
-        for item in dataclasses.fields(kind):
-            section = self.sections.get(full_name(kind, item).rpartition(".")[0])
+        for item in further:
+            section = self.sections.get(title_of(kind, item))
             if hasattr(section, item.name):
                 why = f"since {choice.label} is custom and its options belong in {title}.options"
                 refuse_changed(section, item.name, f", {why}")

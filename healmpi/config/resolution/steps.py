@@ -47,7 +47,7 @@ def resolve(
 
     Raises UsageError.
     """
-    draft = Draft(sections, files)
+    draft = Draft(sections, files, given)
     choice = topology_choice(draft)
     if files is not None:  # a rank may have no file, and so no node
         owners, ranks = local.nodes_of(draft, files, choice.chosen.fixed_nodes), 1
@@ -57,7 +57,7 @@ def resolve(
         draft.set("run", cycles=defaults_of(SECTIONS["run"])["cycles"])
 
     protocol = resolve_protocol(draft, choice)
-    if _must_train_hubs(draft, protocol, given):
+    if _must_train_hubs(draft, protocol):
         protocol = _with_hubs_that_train(draft, choice)
     run_s = draft.sections["run"].seconds
     draft.set("faults", cycle_s=plan.cycle_s_of(draft.sections["faults"], run_s, given))
@@ -105,17 +105,18 @@ def resolve(
     return draft.sections, chosen
 
 
-def _must_train_hubs(draft: Draft, protocol: ChosenProtocol, given: Collection[str]) -> bool:
+def _must_train_hubs(draft: Draft, protocol: ChosenProtocol) -> bool:
     """Whether hubs would hold samples of owners, and by default never train on them."""
     if getattr(protocol.rule_settings, "hubs_train", True):
         return False
-    is_chosen = "rule.hubs_train" in given or "rule.options.hubs_train" in given
+    is_chosen = not draft.set_by_user.isdisjoint(("rule.hubs_train", "rule.options.hubs_train"))
     return not is_chosen and bool(partition_choice(draft).chosen.needs_owners)
 
 
 def _with_hubs_that_train(draft: Draft, topology: Choice) -> ChosenProtocol:
     """Resolve the protocol again, with `hubs_train`. Raises UsageError."""
-    if draft.choices["rule"].own:
+    rule = draft.choices["rule"]
+    if rule.own and "hubs_train" not in rule.inherited:
         draft.set("rule", options=draft.sections["rule"].options | {"hubs_train": True})
     else:
         draft.set("rule", hubs_train=True)
@@ -132,12 +133,12 @@ def _takes_new_ids(draft: Draft, protocol: ChosenProtocol) -> bool:
     )
 
 
-def fixed_nodes(sections: Mapping[str, Any]) -> int:
+def fixed_nodes(sections: Mapping[str, Any], given: Collection[str]) -> int:
     """The number of nodes that the topology requires; 0: any number. Raises UsageError."""
-    return int(topology_choice(Draft(sections)).chosen.fixed_nodes)
+    return int(topology_choice(Draft(sections, None, given)).chosen.fixed_nodes)
 
 
-def has_node_per_owner(sections: Mapping[str, Any]) -> bool:
+def has_node_per_owner(sections: Mapping[str, Any], given: Collection[str]) -> bool:
     """Whether the owners in the data decide about the number of nodes. Raises UsageError."""
-    is_open = not sections["run"].nodes and not fixed_nodes(sections)
+    is_open = not sections["run"].nodes and not fixed_nodes(sections, given)
     return is_open and partition_choice(Draft(sections)).chosen.needs_owners
