@@ -102,6 +102,8 @@ class CentralRecord(NamedTuple):
     most: int = 2**31 - 1
     # Hub: its outer optimizer before this step.
     outer: Outer | None = None
+    # Hub: the average of its group, if a codec has rounded that to `result`.
+    unrounded: np.ndarray | None = None
 
     def objections(self, node: int, records: Records, average: Average) -> list[str]:
         """Return a sentence for each error."""
@@ -162,7 +164,8 @@ class CentralRecord(NamedTuple):
         size = next((len(one) for one in averages if one is not None), 0)
         vectors = [np.zeros(size, np.float32) if one is None else one for one in averages]
         expected = average.among_hubs.serial(vectors, self.weights)
-        return _compared(expected, self.result, "group", self.members)
+        result = self.result if self.unrounded is None else self.unrounded
+        return _compared(expected, result, "group", self.members)
 
     def _of_client(self, records: Records, average: Average) -> list[str]:
         """Compare a client's model with what its hubs sent, or what it sent if none answered."""

@@ -13,7 +13,7 @@ from healmpi.state import record
 class Load(NamedTuple):
     """What a node sends and trains on.
 
-    - whole: floats that are sent as a model, without a codec; hub groups always average that many
+    - whole: floats that are sent as a model, without a codec; timeouts among hubs allow for them
     - usual, largest: the same with the codec of the run
     - samples: samples of an average node in one training
     - of_nodes: the same for each node

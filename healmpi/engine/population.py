@@ -23,7 +23,7 @@ from healmpi.faults.kinds import ASK, RANDOM, TRAIN
 from healmpi.faults.node_ids import KnownIds
 from healmpi.learning.learners.learner import Learner
 from healmpi.learning.rates import LearningRate
-from healmpi.node import HUBS, NEVER, Event, Node, Setup, Step
+from healmpi.node import HUBS, NEVER, Event, GroupAveraged, Node, Setup, Step
 from healmpi.node.capacities import UNLIMITED
 from healmpi.node.lineage import Lineage
 from healmpi.overlay.static import Graph
@@ -87,7 +87,9 @@ class Population:
         return kind(size, step_format, lambda node: self.nodes[node].model, buffers)
 
     def unpacked(self, node: int, event: Event) -> Event:
-        """Return the event with the models of its messages unpacked."""
+        """Return the event with the models of its messages unpacked, or its average rounded."""
+        if self.codec is not None and type(event) is GroupAveraged:
+            return self.codec.averaged(node, event)
         if self.codec is None or type(event) is not Step or not event.messages:
             return event
         return Step(event.tick, self.codec.decode(node, event.messages))

@@ -56,6 +56,7 @@ class GroupAveraged(NamedTuple):
     - members: number of members
     - refused: number of members whose models were rejected
     - packed: that of the members' `EnterGroup`
+    - unrounded: the average before `rule.codec` has rounded it, only for the audit; None: `vector`
     """
 
     tick: int
@@ -64,6 +65,7 @@ class GroupAveraged(NamedTuple):
     members: int = 0
     refused: int = 0
     packed: int = 0
+    unrounded: np.ndarray | None = None
 
 
 class GroupAbandoned(NamedTuple):
@@ -107,10 +109,13 @@ class EnterGroup(NamedTuple):
     - members: ascending ids; vectors are added in this order
     - weights: one for each member
     - vector: float32 [size]
-    - reused: the same members averaged successfully in the previous cycle
+    - reused: the same members averaged successfully in the previous round; in lockstep, that round
+      must have been in the previous cycle
     - checked: begin only when all members have entered
-    - packed: floats that a vector takes on links and in counters, if the rule has rounded it and
-      will round the average; otherwise 0. The same for all members
+    - packed: floats that a vector takes on links and in counters, if it is rounded and the average
+      will be; otherwise 0. The same for all members
+    - may_round: `rule.codec` rounds the vector and the average, and sets `packed`. A member without
+      a model must enter with zeros
     """
 
     epoch: int
@@ -120,6 +125,7 @@ class EnterGroup(NamedTuple):
     reused: bool
     checked: bool = False
     packed: int = 0
+    may_round: bool = False
 
 
 class GroupReport(NamedTuple):

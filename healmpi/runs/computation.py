@@ -223,6 +223,12 @@ def _is_self_timed(run: Prepared, learner: Learner) -> bool:
     return run.clock.pace.self_timed
 
 
+def _packs_among_hubs(run: Prepared, learner: Learner) -> bool:
+    config = run.config
+    has_several_hubs = issubclass(config.chosen.rule, Heal) and config.hubs_wanted > 1
+    return has_several_hubs and config.rule.codec != NONE
+
+
 CORRECTIONS = (
     Correction(2, "control variates add to network.model_mb", _doubles_vectors),
     Correction(3, "buffers are averaged instead of extrapolated", _adds_to_buffers),
@@ -258,6 +264,7 @@ CORRECTIONS = (
     Correction(12, "the vectors that a MixingRule sends are packed one by one", _may_pack_tuples),
     Correction(12, "a new server does not wait for its own answer", _may_take_over_in_training),
     Correction(12, "a node begins a round as soon as it can", _is_self_timed),
+    Correction(12, "rule.codec also packs what hubs average with each other", _packs_among_hubs),
 )
 """Changes of how data are read are in datasets/corrections.py."""
 

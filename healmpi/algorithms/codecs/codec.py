@@ -2,8 +2,11 @@
 
 A model is packed when it leaves a node, after Byzantine behaviours have altered it, and unpacked
 when another node handles the message. So rules see only whole float32 models, and everything
-between two nodes, such as links, counters and MPI, sees only what is sent. An average in an MPI
-communicator of hubs is not a message and stays float32.
+between two nodes, such as links, counters and MPI, sees only what is sent.
+
+An average in a group of hubs is an MPI collective, which adds float32. With `EnterGroup.may_round`,
+each member's vector is rounded before it, and the average after it, as if both had been packed.
+Links and counters count the packed size. All members round the average to the same bits.
 
 `Rounding` packs each number into fewer bits (whole_models.py). `CommonModel` sends only the changes
 since the last global model (common_model.py).
@@ -26,7 +29,7 @@ from healmpi.algorithms.codecs.packing import (
     words_of_int8,
 )
 from healmpi.messages import Message, numbered
-from healmpi.node import Action
+from healmpi.node import Action, GroupAveraged
 from healmpi.settings import option
 
 NONE, BF16, INT8, INT4, INT2, TOPK = "none", "bf16", "int8", "int4", "int2", "topk"
@@ -123,6 +126,10 @@ class Codec:
 
     def decode(self, node: int, messages: Sequence[Message]) -> list[Message]:
         """Return messages for a node with whole models."""
+        raise NotImplementedError
+
+    def averaged(self, node: int, event: GroupAveraged) -> GroupAveraged:
+        """Return the outcome of a hub group with the average that would have reached the node."""
         raise NotImplementedError
 
     def as_received(self, node: int, actions: Sequence[Action]) -> list[Action]:

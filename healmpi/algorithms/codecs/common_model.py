@@ -17,24 +17,25 @@ So e and l keep what a client or a hub has not sent yet.
 **Who has phi?** Each message has a checksum of the model to which its changes refer, and nodes keep
 the last VERSIONS global models. Whole models are rounded to 16 or 8 bits.
 
-- The answers of hubs that average together must give the same phi. After a change in their group
-  all of them therefore answer with the whole model, which is rounded in the same way everywhere, and
-  l is 0.
+- The answers of hubs that average together must give the same phi. They answer with the step of
+  their group, see group_changes.py. After a change in the group all of them answer with the whole
+  model, which is rounded in the same way everywhere, and l is 0.
 - After such an answer the hubs may still disagree, so a client sends its whole model next. It also
   does so if it has no global model, and after PATIENCE messages without an answer.
 - If a hub does not have a client's phi, the client's model is lost. The message counts as a request
   for the global model, like MODEL_REQUEST.
 - A client that has missed answers gets their changes too. If the hub does not have them, it sends
-  phi unpacked, as float32. Averages that hubs send each other are not packed.
+  phi unpacked, as float32. Averages that hubs send each other in messages are whole models.
 
 Do not leave out the whole models after a change of hubs: with 2 % of the messages lost, accuracy
 with `topk` then falls from 0.86 to 0.51.
 
 `topk` saves little when hubs change often or with `hub_exchange = 'p2p'`, and learns poorly below a
 few thousand parameters. Most clients send no change for a given weight, which is why `median` and
-`trimmed_mean` need `before = 'nnm'`. Hub groups average in float32: with 12 nodes, `topk` cuts the
-traffic of `diloco` to 1/35, but that of `heal-diloco` only to a quarter. A rule with several
-`message_vectors` cannot use `topk`.
+`trimmed_mean` need `before = 'nnm'`, also among hubs. A rule with several `message_vectors` cannot
+use `topk`.
+
+Ids that are appended to a model travel unchanged. If the model is lost, they are lost with it.
 """
 
 import zlib
@@ -45,10 +46,17 @@ import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.codecs.codec import Codec, Unpacked, carries_model
-from healmpi.algorithms.codecs.steps import StepFormat
+from healmpi.algorithms.codecs.group_changes import (
+    Membership,
+    RoundedAverage,
+    round_average,
+    round_entry,
+)
+from healmpi.algorithms.codecs.steps import StepFormat, Steps
 from healmpi.algorithms.participation import MODEL_REQUEST
-from healmpi.messages import CLIENTS, HUBS, Message, numbered
-from healmpi.node import Action, GroupReport
+from healmpi.algorithms.records import same
+from healmpi.messages import CLIENTS, HUBS, Message, appended_ids, numbered, values_in, with_values
+from healmpi.node import Action, EnterGroup, GroupAveraged, GroupReport
 from healmpi.state import Stateful
 
 VERSIONS = 4
@@ -80,9 +88,13 @@ class Memory(Stateful):
     - asked: client -> checksum of its phi
     - group: the hubs that have the newest version, if this node made it as a hub
     - rounded_from: checksum of the model that `whole` stands for, see drawn_clients.py
+    - membership: what this hub has kept from the last average of its group
+    - entered: the epoch of the group in which this hub is averaging, and its membership there
     """
 
     rounded_from: int = -1
+    membership: Membership = Membership()
+    entered: tuple[int, Membership] | None = None
 
     unsaved: ClassVar[frozenset[str]] = frozenset(("asked",))
     not_owned: ClassVar[frozenset[str]] = frozenset()
@@ -97,6 +109,22 @@ class Memory(Stateful):
         self.left: np.ndarray | None = None
         self.asked: dict[int, int] = {}
         self.group: tuple[int, ...] = ()
+
+    def state(self) -> dict[str, Any]:
+        state = super().state()
+        # A named tuple is not plain data.
+        state["own"]["membership"] = tuple(self.membership)
+        if self.entered is not None:
+            epoch, membership = self.entered
+            state["own"]["entered"] = epoch, tuple(membership)
+        return state
+
+    def restore(self, state: dict[str, Any]) -> None:
+        super().restore(state)
+        self.membership = Membership(*self.membership)
+        if self.entered is not None:
+            epoch, membership = self.entered
+            self.entered = epoch, Membership(*membership)
 
     def find(self, check: int) -> int:
         """Index of the version with this checksum; -1 if there is none."""
@@ -140,7 +168,10 @@ class CommonModel(Codec):
     ):
         self._size, self._format, self._model_of = size, step_format, model_of
         self._weights = size - buffers
+        self._steps = Steps(step_format, size, buffers)
         self._memories: dict[int, Memory] = {}
+        # The last result of `averaged`, until `encode` gets the hub's report that it has taken it.
+        self._average: RoundedAverage | None = None
         self._unpacked = Unpacked()
 
     def join(self, node: int, model: np.ndarray) -> None:
@@ -172,33 +203,58 @@ class CommonModel(Codec):
 
     def encode(self, node: int, actions: Sequence[Action]) -> list[Action]:
         memory, model = self._memory(node), None
-        packed: dict[tuple[int, int], np.ndarray] = {}
+        packed: dict[tuple[str, int, int], np.ndarray] = {}
         found = []
         for action in actions:
-            if type(action) is GroupReport and self._has_averaged(action):
-                model = self._model_of(node)
-                assert model is not None
-                self._close(memory, action, model)
+            if type(action) is EnterGroup and action.may_round:
+                action = self._enter(memory, action)
+            elif type(action) is GroupReport:
+                average = self._leave(memory, action)
+                if self._has_averaged(action):
+                    model = self._model_of(node)
+                    assert model is not None
+                    if average is None:
+                        self._close(memory, action, model)
             elif type(action) is Message and action.kind == MODEL_REQUEST:
                 memory.group = ()
                 known = tuple(check for check, _, _ in memory.versions[-1:])
                 action = action._replace(payload=known or None)
             elif carries_model(action):
                 assert type(action) is Message
-                serves, vector, since = numbered(action.kind).serves, action.payload, -1
-                if serves == CLIENTS:
-                    since = memory.asked.pop(action.target, -1)
-                key = id(vector), since
-                if key not in packed:
-                    if not serves:
-                        packed[key] = self._changes(memory, vector)
-                    else:
-                        # A Byzantine hub can send other models, which are not packed.
-                        packed[key] = self._answer(memory, since) if vector is model else vector
-                    packed[key].flags.writeable = False
-                action = action._replace(payload=packed[key])
+                action = self._packed(memory, action, model, packed)
             found.append(action)
         return found
+
+    def _packed(
+        self,
+        memory: Memory,
+        message: Message,
+        model: np.ndarray | None,
+        known: dict[tuple[str, int, int], np.ndarray],
+    ) -> Message:
+        """Return a message with its model packed.
+
+        - model: the global model that the node has just computed as a hub, or None
+        - known: the vectors that were packed for other messages of the same event
+        """
+        serves = numbered(message.kind).serves
+        vector = values_in(message)
+        since = memory.asked.pop(message.target, -1) if serves == CLIENTS else -1
+        has_ids = appended_ids(message) > 0
+        # With other ids, the same model is another array.
+        key = serves, checksum(vector) if has_ids else id(vector), since
+        if key not in known:
+            if not serves:
+                packed = self._changes(memory, vector)
+            elif serves == HUBS:
+                packed = self._smaller(joined(WHOLE, [self._pack_whole(vector)]), vector)
+            elif vector is model or (has_ids and same(vector, model)):
+                packed = self._answer(memory, since)
+            else:
+                packed = vector  # a Byzantine hub can send other models, which are not packed
+            packed.flags.writeable = False
+            known[key] = packed
+        return with_values(message, known[key])
 
     @staticmethod
     def _has_averaged(report: GroupReport) -> bool:
@@ -207,26 +263,6 @@ class CommonModel(Codec):
             report.outcome in ("solo", "alone") and report.weight > 0
         )
 
-    def _difference(self, before: np.ndarray, after: np.ndarray) -> np.ndarray:
-        """Return before - after as blocks, with zeros for the buffers and the padding."""
-        blocks = np.zeros(self._format.shape, np.float32)
-        weights = slice(self._weights)
-        np.subtract(before[weights], after[weights], out=blocks.reshape(-1)[weights])
-        return blocks
-
-    def _step(self, change: np.ndarray, model: np.ndarray, is_answer: bool) -> np.ndarray:
-        """Return the packed change, then the model's buffers. `change` keeps what is not sent."""
-        packed = self._format.pack(change, is_answer)
-        self._format.subtract(packed, change.reshape(-1))
-        return np.concatenate([packed, model[self._weights :]])
-
-    def _after(self, model: np.ndarray, step: np.ndarray) -> np.ndarray:
-        """Return the model after applying a step that `_step` has packed."""
-        found = model.copy()
-        self._format.subtract(step, found)
-        found[self._weights :] = step[self._format.words(step) :]
-        return found
-
     def _changes(self, memory: Memory, model: np.ndarray) -> np.ndarray:
         """Return what a client sends: its packed changes, or its whole model."""
         memory.group, memory.rest = (), memory.error
@@ -234,10 +270,10 @@ class CommonModel(Codec):
         check, reference, _ = memory.versions[-1] if memory.versions else (0, model, None)
         if not memory.settled or memory.unanswered > PATIENCE or not is_finite(model):
             return self._smaller(joined(check + WHOLE, [self._pack_whole(model)]), model)
-        error = self._difference(reference, model)
+        error = self._steps.difference(reference, model)
         if memory.error is not None:
             error += self._format.decay * memory.error
-        step = self._step(error, model, is_answer=False)
+        step = self._steps.pack(error, model, is_answer=False)
         if len(step) + 1 >= self._size:
             return model
         memory.rest = error
@@ -248,17 +284,17 @@ class CommonModel(Codec):
         return packed if len(packed) < self._size else model
 
     def _close(self, memory: Memory, report: GroupReport, model: np.ndarray) -> None:
-        """Hub: store the new global model as its clients will have it."""
+        """Hub: store a global model that no group has rounded, as its clients will have it."""
         members = report.members
         continues = memory.group == members and (report.reused or len(members) == 1)
         step = whole = None
         if continues and is_finite(model):
             before = memory.versions[-1][1]
-            left = self._difference(before, model)
+            left = self._steps.difference(before, model)
             if memory.left is not None:
                 left += memory.left
-            step = self._step(left, model, is_answer=True)
-            model = self._after(before, step)
+            step = self._steps.pack(left, model, is_answer=True)
+            model = self._steps.after(before, step)
             memory.left = left
         else:
             memory.left, whole = None, self._pack_whole(model)
@@ -282,28 +318,77 @@ class CommonModel(Codec):
             return model
         return self._smaller(joined(since, known), model)
 
+    # Groups of hubs.
+
+    def _enter(self, memory: Memory, group: EnterGroup) -> EnterGroup:
+        """Return a hub's entry into its group with the rounded vector."""
+        group, membership = round_entry(self._steps, group, memory.membership)
+        memory.entered = group.epoch, membership
+        return group
+
+    def averaged(self, node: int, event: GroupAveraged) -> GroupAveraged:
+        epoch, membership = self._memory(node).entered or (None, Membership())
+        self._average = None
+        if epoch != event.epoch or event.vector is None:
+            return event
+        self._average = round_average(self._steps, event.vector, membership)
+        return event._replace(vector=self._average.model, unrounded=event.vector)
+
+    def _leave(self, memory: Memory, report: GroupReport) -> RoundedAverage | None:
+        """Note how a hub's attempt has ended. Returns the rounded average, if it has taken one."""
+        if report.outcome == "split":
+            return None  # a remark on an earlier attempt
+        epoch, membership = memory.entered or (None, Membership())
+        average = self._average if (epoch, report.outcome) == (report.epoch, "averaged") else None
+        self._average = None
+        memory.entered = None
+        if average is not None:
+            self._take_average(memory, average, membership.model, report.members)
+            memory.membership = average.membership
+        else:
+            memory.membership = membership if report.outcome == "empty" else Membership()
+        return average
+
+    def _take_average(
+        self,
+        memory: Memory,
+        average: RoundedAverage,
+        before: np.ndarray | None,
+        members: tuple[int, ...],
+    ) -> None:
+        """Store a group's result for the hub's clients. before: the model to which its step refers."""
+        if before is not None and average.step is not None:
+            memory.take(before)  # a late answer of another hub may have become the newest version
+        memory.take(average.model, average.step, average.whole, settled=average.step is not None)
+        memory.left = None
+        memory.group = members
+
     # Receiving.
 
     def decode(self, node: int, messages: Sequence[Message]) -> list[Message]:
         memory, found = self._memory(node), []
         for message in messages:
-            source, payload = message.source, message.payload
-            if message.kind == MODEL_REQUEST and payload is not None:
-                memory.asked[source] = payload[0]
+            if message.kind == MODEL_REQUEST and message.payload is not None:
+                memory.asked[message.source] = message.payload[0]
                 message = message._replace(payload=None)
-            elif carries_model(message) and numbered(message.kind).serves != HUBS:
+            elif carries_model(message):
                 vector = self._read(memory, message)
-                if numbered(message.kind).serves == CLIENTS:
-                    if vector is not None:
-                        memory.take(vector, settled=self._is_settled(payload))
-                        memory.group = ()
-                elif len(payload) == self._size:
-                    memory.asked.pop(source, None)
-                else:
-                    memory.asked[source] = _check_of(payload) % WHOLE
-                message = message._replace(payload=vector)
+                self._note_received(memory, message, vector)
+                message = _with_model(message, vector)
             found.append(message)
         return found
+
+    def _note_received(self, memory: Memory, message: Message, vector: np.ndarray | None) -> None:
+        """Keep a global model, or the version that a client has. vector: the unpacked model."""
+        serves = numbered(message.kind).serves
+        packed = values_in(message)
+        if serves == CLIENTS and vector is not None:
+            memory.take(vector, settled=self._is_settled(packed))
+            memory.group = ()
+        elif not serves and len(packed) == self._size:
+            memory.asked.pop(message.source, None)
+        elif not serves:
+            memory.asked[message.source] = _check_of(packed) % WHOLE
 
     def _is_settled(self, payload: np.ndarray) -> bool:
         """Whether all hubs have the global model of this message, see `Memory.settled`."""
@@ -313,18 +398,10 @@ class CommonModel(Codec):
         """Whether a message has a packed whole model."""
         return len(payload) != self._size and _check_of(payload) >= WHOLE
 
-    def _steps(self, payload: np.ndarray) -> list[np.ndarray]:
-        """Return the packed changes in a message, in order."""
-        found, rest = [], payload[1:]
-        while len(rest):
-            words = self._format.words(rest) + self._size - self._weights
-            found.append(rest[:words])
-            rest = rest[words:]
-        return found
-
     def _read(self, memory: Memory, message: Message) -> np.ndarray | None:
         """Return the model of a message; None if it refers to an unknown version."""
-        payload: np.ndarray = message.payload
+        payload = values_in(message)
+        message = message._replace(payload=payload)
         if len(payload) == self._size:
             return payload
         if self._is_whole(payload):
@@ -337,14 +414,14 @@ class CommonModel(Codec):
 
     def _applied(self, model: np.ndarray, packed: np.ndarray) -> np.ndarray:
         """Return the model after all steps of a packed message."""
-        for step in self._steps(packed):
-            model = self._after(model, step)
+        for step in self._steps.split(packed[1:]):
+            model = self._steps.after(model, step)
         return model
 
     def as_received(self, node: int, actions: Sequence[Action]) -> list[Action]:
         memory = self._memory(node)
         return [
-            one._replace(payload=self._read(memory, one))
+            _with_model(one, self._read(memory, one))
             if type(one) is Message and carries_model(one)
             else one
             for one in actions
@@ -354,6 +431,11 @@ class CommonModel(Codec):
 def joined(check: int, steps: Sequence[np.ndarray]) -> np.ndarray:
     """A packed message: the checksum of the version before the first step, then the steps."""
     return np.concatenate([np.array([check], np.uint32).view(np.float32), *steps])
+
+
+def _with_model(message: Message, model: np.ndarray | None) -> Message:
+    """The message with its unpacked model and its appended ids; without a model, with neither."""
+    return message._replace(payload=None) if model is None else with_values(message, model)
 
 
 def _check_of(packed: np.ndarray) -> int:

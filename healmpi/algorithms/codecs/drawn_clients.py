@@ -3,6 +3,7 @@
 A drawn client has missed the global models since its last round, so their changes are of no use to
 it. The server sends the whole model instead, rounded to 8 bits, and adds what the rounding has left
 out to its next model. Clients send their changes to that rounded model, as in common_model.py.
+Several servers average their packed changes, as in group_changes.py.
 """
 
 from collections.abc import Sequence
@@ -13,6 +14,7 @@ from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.codecs import packing
 from healmpi.algorithms.codecs.codec import carries_model
 from healmpi.algorithms.codecs.common_model import WHOLE, CommonModel, Memory, checksum, joined
+from healmpi.algorithms.codecs.group_changes import RoundedAverage
 from healmpi.messages import CLIENTS, Message, numbered
 from healmpi.node import Action, GroupReport
 
@@ -26,7 +28,8 @@ class ForDrawnClients(CommonModel):
         found: list[Action] = []
         for action in actions:
             if type(action) is GroupReport:
-                found.append(action)  # a global model is packed only once it is sent
+                self._leave(memory, action)
+                found.append(action)
             elif type(action) is Message and _is_global_model(action):
                 if id(action.payload) not in packed:
                     packed[id(action.payload)] = self._global_model(memory, action.payload)
@@ -54,6 +57,15 @@ class ForDrawnClients(CommonModel):
         message = joined(WHOLE, [memory.whole])
         message.flags.writeable = False
         return message
+
+    def _take_average(
+        self,
+        memory: Memory,
+        average: RoundedAverage,
+        before: np.ndarray | None,
+        members: tuple[int, ...],
+    ) -> None:
+        """Store nothing: a global model is packed for clients only once it is sent."""
 
     def _pack_whole(self, model: np.ndarray) -> np.ndarray:
         return packing.pack_int8(model, self._size - self._weights)

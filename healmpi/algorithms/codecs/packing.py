@@ -221,6 +221,13 @@ def words_of_changes(packed: np.ndarray, size: int) -> int:
     return 1 + 2 * blocks + (blocks + int(packed.view(np.uint32)[0]) + 1) // 2
 
 
+def most_words_of_changes(size: int, share: float) -> int:
+    """Return the largest length of what `pack_changes` returns. size: unpacked length."""
+    blocks, length = shape_of(size)
+    changes = blocks * max(1, round(share * length))
+    return 1 + 2 * blocks + (blocks + changes + 1) // 2
+
+
 def unpack_changes(packed: np.ndarray, size: int) -> Changes:
     """Return the changes of a vector of this size."""
     blocks, length = shape_of(size)

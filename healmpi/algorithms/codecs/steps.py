@@ -16,10 +16,12 @@ class StepFormat(Protocol):
 
     - shape: of an array of changes. Flattened, it has the weights first, and then zeros
     - decay: the share of a client's error that is added to its next changes
+    - most_words: the largest length of a hub's packed changes
     """
 
     shape: tuple[int, ...]
     decay: np.float32
+    most_words: int
 
     def pack(self, change: np.ndarray, is_answer: bool) -> np.ndarray:
         """Pack float32 [shape]. is_answer: a hub sends it."""
@@ -52,11 +54,12 @@ class LargestChanges:
     def __init__(self, size: int, share: float):
         self._size = size
         self._share = share
+        self._answer_share = min(1.0, ANSWER * share)
         self.shape: tuple[int, ...] = packing.shape_of(size)
+        self.most_words = packing.most_words_of_changes(size, self._answer_share)
 
     def pack(self, change: np.ndarray, is_answer: bool) -> np.ndarray:
-        share = min(1.0, ANSWER * self._share) if is_answer else self._share
-        return packing.pack_changes(change, share)
+        return packing.pack_changes(change, self._answer_share if is_answer else self._share)
 
     def words(self, packed: np.ndarray) -> int:
         return packing.words_of_changes(packed, self._size)
@@ -86,12 +89,13 @@ class RoundedChanges:
         self._weights = size - buffers
         self._buffers = buffers
         self.shape: tuple[int, ...] = (self._weights,)
+        self.most_words = packing.words_of_few_bits(FEW_BITS[codec], self._weights)
 
     def pack(self, change: np.ndarray, is_answer: bool) -> np.ndarray:
         return few_bits.pack(self._codec, change)
 
     def words(self, packed: np.ndarray) -> int:
-        return packing.words_of_few_bits(FEW_BITS[self._codec], self._weights)
+        return self.most_words
 
     def subtract(self, packed: np.ndarray, vector: np.ndarray) -> None:
         change = few_bits.unpack(self._codec, packed[: self.words(packed)], self._weights)
@@ -102,3 +106,48 @@ class RoundedChanges:
 
     def unpack_whole(self, packed: np.ndarray) -> np.ndarray:
         return packing.unpack_int8(packed)
+
+
+class Steps:
+    """Makes and applies steps. A step is the packed changes of a model's weights, then its buffers.
+
+    - size: number of floats in a model
+    - buffers: how many of them, at its end, are no weights
+
+    most_words: the largest length of a hub's step
+    """
+
+    def __init__(self, step_format: StepFormat, size: int, buffers: int):
+        self.format = step_format
+        self.most_words = step_format.most_words + buffers
+        self._weights = size - buffers
+        self._buffers = buffers
+
+    def difference(self, before: np.ndarray, after: np.ndarray) -> np.ndarray:
+        """Return before - after as blocks, with zeros for the buffers and the padding."""
+        blocks = np.zeros(self.format.shape, np.float32)
+        weights = slice(self._weights)
+        np.subtract(before[weights], after[weights], out=blocks.reshape(-1)[weights])
+        return blocks
+
+    def pack(self, change: np.ndarray, model: np.ndarray, is_answer: bool) -> np.ndarray:
+        """Return a step with the buffers of this model. `change` keeps what is not sent."""
+        packed = self.format.pack(change, is_answer)
+        self.format.subtract(packed, change.reshape(-1))
+        return np.concatenate([packed, model[self._weights :]])
+
+    def after(self, model: np.ndarray, step: np.ndarray) -> np.ndarray:
+        """Return the model after a step."""
+        moved = model.copy()
+        self.format.subtract(step, moved)
+        moved[self._weights :] = step[self.format.words(step) :]
+        return moved
+
+    def split(self, packed: np.ndarray) -> list[np.ndarray]:
+        """Return the steps of which a vector consists, in order."""
+        steps = []
+        while len(packed):
+            words = self.format.words(packed) + self._buffers
+            steps.append(packed[:words])
+            packed = packed[words:]
+        return steps

@@ -16,8 +16,8 @@ from healmpi.algorithms.codecs.codec import (
     carries_model,
     exact_floats,
 )
-from healmpi.messages import Message, values_in, with_values
-from healmpi.node import Action, contents
+from healmpi.messages import GROUP_REDUCTION, Message, values_in, with_values
+from healmpi.node import Action, EnterGroup, GroupAveraged, contents
 
 
 class Rounding(Codec):
@@ -41,8 +41,25 @@ class Rounding(Codec):
                     packed[id(model)] = with_values(action, self._pack(action)).payload
                     packed[id(model)].flags.writeable = False
                 action = action._replace(payload=packed[id(model)])
+            elif type(action) is EnterGroup and action.may_round:
+                vector, words = self._rounded(action.vector)
+                action = action._replace(vector=vector, packed=words)
             found.append(action)
         return found
+
+    def averaged(self, node: int, event: GroupAveraged) -> GroupAveraged:
+        if not event.packed or event.vector is None:
+            return event
+        vector, _ = self._rounded(event.vector)
+        return event._replace(vector=vector, unrounded=event.vector)
+
+    def _rounded(self, vector: np.ndarray) -> tuple[np.ndarray, int]:
+        """Return a vector of a hub group as it arrives in a message, and its packed length."""
+        message = Message(GROUP_REDUCTION, source=0, target=0, cycle=0, tick=0, payload=vector)
+        packed = self._pack(message)
+        rounded = self._unpack(message._replace(payload=packed))
+        rounded.flags.writeable = False
+        return rounded, len(packed)
 
     def decode(self, node: int, messages: Sequence[Message]) -> list[Message]:
         return [self._decoded(one) if carries_model(one) else one for one in messages]

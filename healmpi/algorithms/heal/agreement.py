@@ -36,6 +36,10 @@ If messages take longer than a tick, each tick above is a *hop*, the time that `
 message; the last two allow for a model. A hub also waits longer for a proposal, because other hubs
 may be behind. A late message counts as lost. Nobody waits for a hub that the overlay has replaced.
 
+A group is `reused` if the previous round of each member ended in a group of the same members and
+coordinator. Each member says in its promise whether that is so. A codec can then pack the changes
+since that group's average.
+
 A hub continues with its own average if it finds no other hub, or after `group_attempts` attempts.
 """
 
@@ -63,7 +67,7 @@ from healmpi.node.pace import LOCKSTEP, Pace
 ATTEMPT_TICKS = 5
 
 NO_LAST_GROUP = (NEVER, 0, ())
-"""Cycle, epoch and members if a hub has no group that it could reuse."""
+"""Cycle, epoch and members if a hub has no group that could be reused."""
 
 
 def attempt_time(pace: Pace) -> int:
@@ -110,7 +114,7 @@ GROUP_PROPOSE = kind("group_propose", promises=True)
 """Proposal to join a group. number: the attempt."""
 
 GROUP_PROMISE = kind("group_promise", promises=True, weighs=True)
-"""Promise to join. number: the weight of the sender's average.
+"""Promise to join. number: the weight of the sender's average. payload: CONTINUES or None.
 
 If hubs can be ready at different times, waiting for an answer that never comes is costly. `number`
 then has two more values: ASKED asks whether a proposal will come, and REFUSED answers no to that
@@ -122,6 +126,9 @@ With ids as its payload, it reports the member list of an abandoned group. numbe
 REFUSED = -1
 ASKED = -2
 WITNESS = -3
+
+CONTINUES = ()
+"""The sender's previous round ended in a group of this coordinator. No ids take no bytes."""
 
 GROUP_COMMIT = kind("group_commit", commitment=read_commit)
 """The group is agreed on, see `read_commit`."""
@@ -151,6 +158,9 @@ class Agreement(HubAveraging):
     _awaited: frozenset[int] = frozenset()
     """The hubs that got a proposal, and have not declined it."""
 
+    _continuing: frozenset[int] = frozenset()
+    """The hubs that have promised with CONTINUES."""
+
     def __init__(
         self,
         node: int,
@@ -170,7 +180,7 @@ class Agreement(HubAveraging):
         self._contradictory: set[int] = set()
         self.phase = AttemptPhase.ENDED
         self._group: EnterGroup | None = None  # the last group that the hub entered in this cycle
-        # Cycle, epoch and members of the last successful group that this hub has coordinated.
+        # Cycle, epoch and members of the group in which this hub's last round ended.
         self._last_group: tuple[int, int, tuple[int, ...]] = NO_LAST_GROUP
         self._attempt = 0
         self._weight = 0
@@ -251,8 +261,17 @@ class Agreement(HubAveraging):
     def release(self) -> None:
         super().release()
         self._average = None
+        self.unrounded = None
         if self._group is not None:
             self._group = self._group._replace(vector=SPENT)
+
+    def forget_group(self) -> None:
+        self._last_group = NO_LAST_GROUP
+
+    def _has_averaged_under(self, coordinator: int) -> bool:
+        """Whether this hub's last round ended in a group of this coordinator."""
+        _, epoch, members = self._last_group
+        return bool(members) and epoch % self._nodes == coordinator
 
     # Messages.
 
@@ -306,6 +325,8 @@ class Agreement(HubAveraging):
             elif kind == GROUP_PROMISE and message.number >= 0:
                 if self.phase is AttemptPhase.PROPOSED and message.cycle == self._cycle:
                     self._promises[message.source] = min(message.number, self._most)
+                    if message.payload == CONTINUES:
+                        self._continuing |= {message.source}
             elif (
                 kind == GROUP_COMMIT
                 and self.phase is AttemptPhase.PROMISED
@@ -390,6 +411,7 @@ class Agreement(HubAveraging):
         if not others:
             return self._without_others("solo")
         self._promises = {}
+        self._continuing = frozenset()
         self._asked = len(others)
         self._awaited = frozenset(others)
         self.phase = AttemptPhase.PROPOSED
@@ -406,8 +428,9 @@ class Agreement(HubAveraging):
         self._end_of_attempt = tick + remaining_hops + self._behind(tick) + self._confirmation_time
         self.phase = AttemptPhase.PROMISED
         self.wake = self._end_of_attempt
+        payload = CONTINUES if self._has_averaged_under(offer.source) else None
         return Message(
-            GROUP_PROMISE, self._node, offer.source, offer.cycle, tick, None, self._weight
+            GROUP_PROMISE, self._node, offer.source, offer.cycle, tick, payload, self._weight
         )
 
     def _commit(self, tick: int) -> list[Action]:
@@ -420,8 +443,8 @@ class Agreement(HubAveraging):
 
         # The epoch stays the same while the same members succeed in consecutive cycles: the
         # transport then reuses their communicator.
-        last_cycle, epoch, last_members = self._last_group
-        reused = last_members == members and last_cycle == self._cycle - 1
+        _, epoch, _ = self._last_group
+        reused = self._continues(members)
         if not reused or self._pace.asynchronous:
             # Without common ticks each attempt has its own epoch, so that a late member of the
             # previous attempt is not mistaken for a member of this one.
@@ -433,6 +456,7 @@ class Agreement(HubAveraging):
             vector=self._contribution(),
             reused=reused,
             checked=self._checked,
+            may_round=True,
         )
         self.phase = AttemptPhase.COMMITTED
         self.wake = tick + self._pace.hop
@@ -444,6 +468,15 @@ class Agreement(HubAveraging):
         others = [member for member in members if member != self._node]
         payload = members + weights
         return to_each(others, GROUP_COMMIT, self._node, self._cycle, tick, payload, number)
+
+    def _continues(self, members: tuple[int, ...]) -> bool:
+        """Coordinator: whether the previous round of all these hubs ended in the same group."""
+        last_cycle, _, last_members = self._last_group
+        if last_members != members or not self._has_averaged_under(self._node):
+            return False
+        # Without common ticks a round can take several cycles.
+        is_recent = self._pace.asynchronous or last_cycle == self._cycle - 1
+        return is_recent and self._continuing == self._promises.keys()
 
     def _new_epoch(self) -> int:
         # Unique, because a coordinator commits at most one group in each attempt of a cycle.
@@ -458,7 +491,8 @@ class Agreement(HubAveraging):
         All members enter one hop after it was sent, even if it arrives earlier.
         """
         epoch, members, weights, reused, checked = read_commit(message)
-        self._group = EnterGroup(epoch, members, weights, self._contribution(), reused, checked)
+        vector = self._contribution()
+        self._group = EnterGroup(epoch, members, weights, vector, reused, checked, may_round=True)
         self._epoch = (~message.number if checked else message.number) // 2
         self._member_lists[self._epoch] = members
         self.phase = AttemptPhase.COMMITTED
@@ -467,6 +501,7 @@ class Agreement(HubAveraging):
 
     def _enter(self, tick: int) -> list[Action]:
         assert self._group is not None
+        self.forget_group()
         # An outcome always arrives, unless the node itself is absent then.
         self.phase = AttemptPhase.ENTERED
         self.wake = tick + 2 * self._pace.model_hop + 2 if self._pace.asynchronous else NEVER
@@ -479,10 +514,8 @@ class Agreement(HubAveraging):
         group = self._group
         if self.phase is not AttemptPhase.ENTERED or group is None or event.epoch != group.epoch:
             return []
-        if self._coordinator == self._node:
-            self._last_group = (self._cycle, self._epoch, group.members)
-        else:
-            self._last_group = NO_LAST_GROUP
+        self._last_group = (self._cycle, self._epoch, group.members)
+        self.unrounded = event.unrounded
         report = self._report("averaged" if event.vector is not None else "empty", group)
         self._end(event.vector)
         return [report]
@@ -495,7 +528,6 @@ class Agreement(HubAveraging):
             or event.epoch != self._group.epoch
         ):
             return []
-        self._last_group = NO_LAST_GROUP
         self.phase = AttemptPhase.BROKEN
         self.wake = self._end_of_attempt
         actions: list[Action] = [self._report("abandoned", self._group)]
@@ -565,6 +597,7 @@ class Agreement(HubAveraging):
         the node is no longer a hub.
         """
         self._group = None
+        self.forget_group()
         alone = (self._node,)
         report = GroupReport(
             attempt=self._attempt,

@@ -39,9 +39,11 @@ class HubAveraging(Stateful):
 
     - wake: the next tick in which `alarm` must be called
     - result: after the end, float32 [size], or None if no hub had a model
+    - unrounded: for the audit, the result before a codec has rounded it; None: the same
     - latest: the tick by which all other hubs are ready to average; NEVER: unknown
     """
 
+    unrounded: np.ndarray | None = None
     latest: int = NEVER
 
     not_owned: ClassVar[frozenset[str]] = frozenset(("_overlay", "_pace"))
@@ -99,6 +101,9 @@ class HubAveraging(Stateful):
     def release(self) -> None:
         """Let go of the vectors of a round that has ended."""
         self.result = None
+
+    def forget_group(self) -> None:
+        """Do not continue the last group, because the node has restarted or is a client now."""
 
     def keep(self, tick: int, messages: Sequence[Message], is_hub: bool) -> list[Action]:
         """Handle messages that arrive while this hub is not averaging with others.

@@ -83,7 +83,7 @@ class Recorder(Configured):
         """A hub has finished averaging with the other hubs."""
         notes = self._notes
         group = hubs.group
-        notes.record = notes.record._replace(result=hubs.result)
+        notes.record = notes.record._replace(result=hubs.result, unrounded=hubs.unrounded)
         if group is not None:
             notes.record = notes.record._replace(members=group.members, weights=group.weights)
         if notes.averagings is not None and hubs.result is not None:

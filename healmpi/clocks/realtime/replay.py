@@ -207,7 +207,7 @@ class Replay:
             [came[member].vector for member in members],
             self._config.chosen.average.among_hubs,
         )
-        return GroupAveraged(tick, epoch, result, len(group.members), refused)
+        return GroupAveraged(tick, epoch, result, len(group.members), refused, group.packed)
 
 
 def differences(

@@ -8,6 +8,7 @@ from typing import Any
 from healmpi.algorithms.averages.robust_base import ignores_sparse_changes
 from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.codecs.codec import TOPK
+from healmpi.algorithms.heal.settings import GROUP
 from healmpi.config.protocol.catalogue import AVERAGES, Choice
 from healmpi.config.resolution.draft import Draft
 from healmpi.node import Rule
@@ -59,14 +60,23 @@ def resolve_average(draft: Draft, topology: Topology, rule: type[Rule], settings
             draft.set("rule", **{f"{place}_options": table_of(draft.choices[place].settings)})
     general, *special = (found.get(place) for place in AVERAGED)
     assert general is not None
-    if draft.sections["rule"].codec == TOPK and ignores_sparse_changes(general):
-        why = (
-            "most clients send no change for any given weight, so this average would learn nothing"
-        )
-        raise draft.choices[AVERAGE].refusal(
-            f"with rule.codec = {TOPK!r}, {why}; choose another average, or set rule.before = 'nnm'"
-        )
+    if draft.sections["rule"].codec == TOPK:
+        _check_sparse_changes(draft, found, settings)
     return general.elsewhere(*special) if any(special) else general
+
+
+def _check_sparse_changes(draft: Draft, averages: Mapping[str, Average], settings: Any) -> None:
+    """Raise UsageError if an average would discard the few changes that 'topk' sends."""
+    places = [(AVERAGE, "clients", "rule.before")]
+    if getattr(settings, "hub_exchange", None) == GROUP:  # otherwise hubs send whole models
+        places.append(("hub_average", "hubs", "rule.hub_average_options.before"))
+    for place, senders, option in places:
+        if place in averages and ignores_sparse_changes(averages[place]):
+            why = f"most {senders} send no change for any given weight"
+            raise draft.choices[place].refusal(
+                f"with rule.codec = {TOPK!r}, {why}, so this average would learn nothing; "
+                f"choose another average, or set {option} = 'nnm'"
+            )
 
 
 def _average_choice(draft: Draft, place: str) -> Choice | None:
