@@ -141,6 +141,7 @@ class Hub(Part):
         self._models = {}
         self._late = {}
         self._usual = 0
+        self.agreement.forget_group()
 
     def collect(self, tick: int, message: Message) -> list[Action]:
         """Store a client's model or request.

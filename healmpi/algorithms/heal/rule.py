@@ -207,6 +207,7 @@ class Heal(RuleWithHubs):
 
     def restart(self) -> None:
         self._is_back = True
+        self._as_hub.agreement.forget_group()
 
     def adopt(self, model: np.ndarray, number: int) -> None:
         self.model = model
