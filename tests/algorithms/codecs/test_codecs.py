@@ -269,7 +269,7 @@ def test_gossip_learns_with_whole_models_of_4_bits_and_an_eighth_of_the_bytes():
 
 def test_packed_models_arrive_sooner_in_simulated_time():
     network = ["clock.kind=virtual", "network.profile=uniform", "network.rate_mbit=1"]
-    network.append("run.algorithm=federated")  # hubs would average with each other in float32
+    network.append("run.algorithm=federated")
     ends = [
         simulate(*MLP, *network, "network.model_mb=1", f"rule.codec={codec}").rows[-1].time_s
         for codec in ("none", "int8")

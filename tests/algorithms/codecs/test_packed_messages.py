@@ -13,7 +13,7 @@ from healmpi.algorithms.codecs.steps import LargestChanges
 from healmpi.algorithms.codecs.whole_models import rounding
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL
 from healmpi.algorithms.participation import MODEL_REQUEST
-from healmpi.messages import MODEL, Message
+from healmpi.messages import MODEL, Message, kind
 from healmpi.node import GroupReport, Train
 
 WEIGHTS = [127, -3, 0, 64, 5, 6, 7, 8]
@@ -176,3 +176,26 @@ def test_blocks_without_changes_send_none_and_of_equal_changes_the_first_travel(
     places, values = unpack_changes(pack_changes(change, 2 / 4096), change.size)
     expected = {4094: -5, 4095: 1} | ({4096: 2, 4097: -2} if any(second_block) else {})
     assert dict(zip(places, values, strict=True)) == expected
+
+
+MODEL_WITH_IDS = kind("model_with_ids", carries_model=True, appends_ids=True)
+
+
+def test_ids_at_the_end_of_a_clients_model_arrive_unchanged():
+    size = 1000
+    common = np.zeros(size, np.float32)
+    codec = CommonModel(size, LargestChanges(size, 0.02), lambda node: common)
+    for node in range(4):
+        codec.join(node, common)
+    model = common.copy()
+    model[5] = 2
+    sent = [
+        Message(MODEL_WITH_IDS, 0, hub, 1, 0, np.concatenate([model, ids.view(np.float32)]), 2)
+        for hub, ids in enumerate(np.int32([[7, -1], [8, 9], [1, 2]]), start=1)
+    ]
+    packed = codec.encode(0, sent)
+    # A checksum, 3 words about the block, 1 for its count and its only change, and the ids.
+    assert [len(message.payload) for message in packed] == 3 * [1 + 3 + 1 + 2]
+    for before, message in zip(sent, packed, strict=True):
+        (received,) = codec.decode(message.target, [message])
+        assert received.payload.tobytes() == before.payload.tobytes()

@@ -1,10 +1,12 @@
 """How hubs agree on a group, as events and actions."""
 
+import pytest
 from support.algorithms.heal_node import ME, hub_with_models, message, rule, vector
 
 from healmpi.algorithms.heal import agreement
 from healmpi.algorithms.heal.agreement import (
     ATTEMPT_TICKS,
+    CONTINUES,
     GROUP_COMMIT,
     GROUP_PROMISE,
     GROUP_PROPOSE,
@@ -121,7 +123,7 @@ def test_a_group_is_reused_while_its_members_stay_the_same_in_consecutive_cycles
         hub.begin(0, cycle)
         hub.receive(1, [message(MODEL, 20, vector(0, 0), cycle=cycle)])
         hub.alarm(1)
-        hub.receive(3, [message(GROUP_PROMISE, promiser, number=1, cycle=cycle)])
+        hub.receive(3, [message(GROUP_PROMISE, promiser, CONTINUES, 1, cycle)])
         hub.alarm(3)
         (enter,) = hub.alarm(4)
         hub.averaged(GroupAveraged(6, enter.epoch, vector(0, 0)))
@@ -129,3 +131,41 @@ def test_a_group_is_reused_while_its_members_stay_the_same_in_consecutive_cycles
         reused.append(enter.reused)
     assert reused == [False, True, False, True, False]
     assert epochs[0] == epochs[1] and epochs[2] == epochs[3] and len(set(epochs)) == 3
+
+
+def test_a_group_is_not_reused_if_a_member_does_not_continue_it():
+    hub = rule(ME, 8)
+    reused = []
+    for cycle, payload in enumerate((None, CONTINUES, None, CONTINUES), start=1):
+        hub.begin(0, cycle)
+        hub.alarm(1)
+        hub.receive(3, [message(GROUP_PROMISE, 8, payload, 1, cycle)])
+        hub.alarm(3)
+        (enter,) = hub.alarm(4)
+        hub.averaged(GroupAveraged(6, enter.epoch, vector(0, 0)))
+        reused.append(enter.reused)
+    assert reused == [False, True, False, True]
+
+
+@pytest.mark.parametrize("between", ["nothing", "restart", "solo round", "client", "other group"])
+def test_a_member_continues_only_the_group_in_which_its_last_round_ended(between):
+    member, _ = hub_with_models(2, ME, attempts=1)
+    member.receive(2, [message(GROUP_PROPOSE, 2)])
+    coordinator_of_epoch = 3 if between == "other group" else 2
+    commit = message(GROUP_COMMIT, 2, (2, ME, 1, 1), 2 * (200 + coordinator_of_epoch))
+    (enter,) = member.receive(4, [commit])
+    member.averaged(GroupAveraged(6, enter.epoch, vector(0, 0)))
+    if between == "restart":
+        member.restart()
+    elif between == "solo round":
+        member.begin(0, 2)
+        member.alarm(1)
+        member.alarm(member.wake)
+    elif between == "client":
+        member.overlay._hubs = (2,)
+        member.begin(0, 2)
+        member.overlay._hubs = (2, ME)
+    member.begin(0, 3)
+    member.alarm(1)
+    (promise,) = member.receive(2, [message(GROUP_PROPOSE, 2, cycle=3)])
+    assert promise.payload == (CONTINUES if between == "nothing" else None)

@@ -236,7 +236,8 @@ def test_a_coordinator_commits_once_all_have_answered_also_across_a_checkpoint(t
     assert hear(rule, 1165, GROUP_PROMISE, 7, number=9) == [commit]
     agreement = rule._as_hub.agreement
     agreement.restore(agreement.state())
-    assert plain(rule.alarm(rule.wake)) == [EnterGroup(305, (ME, 7), (1, 1), [3, 5], False)]
+    entry = EnterGroup(305, (ME, 7), (1, 1), [3, 5], False, may_round=True)
+    assert plain(rule.alarm(rule.wake)) == [entry]
     assert rule.wake == 1175 + 2 * 30 + 2
     assert rule.averaged(GroupAveraged(1200, 304, vector(9, 9))) == []
     report = GroupReport(0, 305, ME, "empty", False, 1, (ME, 7))
