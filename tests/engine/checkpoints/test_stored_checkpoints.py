@@ -41,6 +41,7 @@ CORRECTED = dict.fromkeys(FAST_RUNS, 7) | {
     "federated-scaffold": 2,
     "fedbuff-normed": 3,
     "butterfly": 8,
+    "heal-diloco-topk": 12,
 }
 """Runs that a correction concerns, with the first version of the computation that has it."""
 
