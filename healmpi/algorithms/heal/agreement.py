@@ -69,6 +69,9 @@ ATTEMPT_TICKS = 5
 NO_LAST_GROUP = (NEVER, 0, ())
 """Cycle, epoch and members if a hub has no group that could be reused."""
 
+NOBODY = -1
+"""The last coordinator of a hub whose last round did not end in a group."""
+
 
 def attempt_time(pace: Pace) -> int:
     """Return the time of an attempt: three messages without a model and two with one.
@@ -161,6 +164,9 @@ class Agreement(HubAveraging):
     _continuing: frozenset[int] = frozenset()
     """The hubs that have promised with CONTINUES."""
 
+    _last_coordinator: int | None = None
+    """The coordinator of `_last_group`, or NOBODY. None: a checkpoint lacks it, and any may be."""
+
     def __init__(
         self,
         node: int,
@@ -182,6 +188,7 @@ class Agreement(HubAveraging):
         self._group: EnterGroup | None = None  # the last group that the hub entered in this cycle
         # Cycle, epoch and members of the group in which this hub's last round ended.
         self._last_group: tuple[int, int, tuple[int, ...]] = NO_LAST_GROUP
+        self._last_coordinator = NOBODY
         self._attempt = 0
         self._weight = 0
         self._size = 0
@@ -203,7 +210,7 @@ class Agreement(HubAveraging):
     def state(self) -> dict[str, Any]:
         """Return the state between cycles. In lockstep this is only the last successful group."""
         if not self._pace.asynchronous:
-            return {"last_group": self._last_group}
+            return {"last_group": self._last_group, "last_coordinator": self._last_coordinator}
         group = self._group
         self._group = None  # a named tuple is not plain data
         state = super().state()
@@ -213,6 +220,7 @@ class Agreement(HubAveraging):
     def restore(self, state: dict[str, Any]) -> None:
         if not self._pace.asynchronous:
             self._last_group = state["last_group"]
+            self._last_coordinator = state.get("last_coordinator")
             return
         super().restore(state)
         self._group = None if state["group"] is None else EnterGroup(*state["group"])
@@ -267,11 +275,11 @@ class Agreement(HubAveraging):
 
     def forget_group(self) -> None:
         self._last_group = NO_LAST_GROUP
+        self._last_coordinator = NOBODY
 
     def _has_averaged_under(self, coordinator: int) -> bool:
         """Whether this hub's last round ended in a group of this coordinator."""
-        _, epoch, members = self._last_group
-        return bool(members) and epoch % self._nodes == coordinator
+        return self._last_coordinator in (coordinator, None)
 
     # Messages.
 
@@ -515,6 +523,7 @@ class Agreement(HubAveraging):
         if self.phase is not AttemptPhase.ENTERED or group is None or event.epoch != group.epoch:
             return []
         self._last_group = (self._cycle, self._epoch, group.members)
+        self._last_coordinator = self._coordinator
         self.unrounded = event.unrounded
         report = self._report("averaged" if event.vector is not None else "empty", group)
         self._end(event.vector)

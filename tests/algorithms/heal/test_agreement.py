@@ -150,9 +150,9 @@ def test_a_group_is_not_reused_if_a_member_does_not_continue_it():
 @pytest.mark.parametrize("between", ["nothing", "restart", "solo round", "client", "other group"])
 def test_a_member_continues_only_the_group_in_which_its_last_round_ended(between):
     member, _ = hub_with_models(2, ME, attempts=1)
-    member.receive(2, [message(GROUP_PROPOSE, 2)])
-    coordinator_of_epoch = 3 if between == "other group" else 2
-    commit = message(GROUP_COMMIT, 2, (2, ME, 1, 1), 2 * (200 + coordinator_of_epoch))
+    coordinator = 3 if between == "other group" else 2
+    member.receive(2, [message(GROUP_PROPOSE, coordinator)])
+    commit = message(GROUP_COMMIT, coordinator, (coordinator, ME, 1, 1), 8)
     (enter,) = member.receive(4, [commit])
     member.averaged(GroupAveraged(6, enter.epoch, vector(0, 0)))
     if between == "restart":
