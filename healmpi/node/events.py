@@ -109,8 +109,8 @@ class EnterGroup(NamedTuple):
     - members: ascending ids; vectors are added in this order
     - weights: one for each member
     - vector: float32 [size]
-    - reused: the same members averaged successfully in the previous round; in lockstep, that round
-      must have been in the previous cycle
+    - reused: the same members averaged successfully in the previous round. Unless rounds are
+      self-timed, it must have been in the previous cycle
     - checked: begin only when all members have entered
     - packed: floats that a vector takes on links and in counters, if it is rounded and the average
       will be; otherwise 0. The same for all members

@@ -37,8 +37,8 @@ message; the last two allow for a model. A hub also waits longer for a proposal,
 may be behind. A late message counts as lost. Nobody waits for a hub that the overlay has replaced.
 
 A group is `reused` if the previous round of each member ended in a group of the same members and
-coordinator. Each member says in its promise whether that is so. A codec can then pack the changes
-since that group's average.
+coordinator. Each member says in its promise whether that is so. Unless rounds are self-timed, that
+round must have been in the previous cycle. A codec can then pack the changes since its average.
 
 A hub continues with its own average if it finds no other hub, or after `group_attempts` attempts.
 """
@@ -482,8 +482,8 @@ class Agreement(HubAveraging):
         last_cycle, _, last_members = self._last_group
         if last_members != members or not self._has_averaged_under(self._node):
             return False
-        # Without common ticks a round can take several cycles.
-        is_recent = self._pace.asynchronous or last_cycle == self._cycle - 1
+        # A self-timed round takes several cycles.
+        is_recent = self._pace.self_timed or last_cycle == self._cycle - 1
         return is_recent and self._continuing == self._promises.keys()
 
     def _new_epoch(self) -> int:
