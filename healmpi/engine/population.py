@@ -12,8 +12,10 @@ from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.codecs.codec import FEW_BITS, NONE, TOPK, Codec
 from healmpi.algorithms.codecs.common_model import CommonModel
 from healmpi.algorithms.codecs.drawn_clients import ForDrawnClients
+from healmpi.algorithms.codecs.overlapping_rounds import ForOverlappingRounds
 from healmpi.algorithms.codecs.steps import LargestChanges, RoundedChanges, StepFormat
 from healmpi.algorithms.codecs.whole_models import rounding
+from healmpi.algorithms.heal.settings import rounds_overlap
 from healmpi.algorithms.participation import Draw
 from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, REALTIME
@@ -85,7 +87,10 @@ class Population:
         else:
             vectors = len(self._config.chosen.rule.message_vectors)
             return rounding(settings.codec, size, buffers, vectors)
-        kind = ForDrawnClients if self._config.chosen.server_draws else CommonModel
+        chosen = self._config.chosen
+        kind = ForDrawnClients if chosen.server_draws else CommonModel
+        if rounds_overlap(chosen.rule_settings, self._transport.clock.pace, chosen.has_ledger):
+            kind = ForOverlappingRounds
         return kind(size, step_format, lambda node: self.nodes[node].model, buffers)
 
     def unpacked(self, node: int, event: Event) -> Event:

@@ -39,7 +39,8 @@ Ids that are appended to a model travel unchanged. If the model is lost, they ar
 """
 
 import zlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, ClassVar
 
 import numpy as np
@@ -90,11 +91,15 @@ class Memory(Stateful):
     - rounded_from: checksum of the model that `whole` stands for, see drawn_clients.py
     - membership: what this hub has kept from the last average of its group
     - entered: the epoch of the group in which this hub is averaging, and its membership there
+    - answered, computed: client -> checksum of the last version sent to it; the last global model
+      that this hub has computed. See overlapping_rounds.py
     """
 
     rounded_from: int = -1
     membership: Membership = Membership()
     entered: tuple[int, Membership] | None = None
+    answered: Mapping[int, int] = MappingProxyType({})
+    computed: np.ndarray | None = None
 
     unsaved: ClassVar[frozenset[str]] = frozenset(("asked",))
     not_owned: ClassVar[frozenset[str]] = frozenset()
@@ -202,7 +207,8 @@ class CommonModel(Codec):
     # Sending.
 
     def encode(self, node: int, actions: Sequence[Action]) -> list[Action]:
-        memory, model = self._memory(node), None
+        memory = self._memory(node)
+        model = memory.computed
         packed: dict[tuple[str, int, int], np.ndarray] = {}
         found = []
         for action in actions:
@@ -215,6 +221,7 @@ class CommonModel(Codec):
                     assert model is not None
                     if average is None:
                         self._close(memory, action, model)
+                    self._has_closed(memory, model)
             elif type(action) is Message and action.kind == MODEL_REQUEST:
                 memory.group = ()
                 known = tuple(check for check, _, _ in memory.versions[-1:])
@@ -239,7 +246,7 @@ class CommonModel(Codec):
         """
         serves = numbered(message.kind).serves
         vector = values_in(message)
-        since = memory.asked.pop(message.target, -1) if serves == CLIENTS else -1
+        since = self._version_of(memory, message.target) if serves == CLIENTS else -1
         has_ids = appended_ids(message) > 0
         # With other ids, the same model is another array.
         key = serves, checksum(vector) if has_ids else id(vector), since
@@ -255,6 +262,13 @@ class CommonModel(Codec):
             packed.flags.writeable = False
             known[key] = packed
         return with_values(message, known[key])
+
+    def _version_of(self, memory: Memory, client: int) -> int:
+        """Return the checksum of the version that a client has when this answer arrives, or -1."""
+        return memory.asked.pop(client, -1)
+
+    def _has_closed(self, memory: Memory, model: np.ndarray) -> None:
+        """Called when a hub has computed this global model, and stored its new version."""
 
     @staticmethod
     def _has_averaged(report: GroupReport) -> bool:

@@ -40,7 +40,7 @@ from healmpi.algorithms.heal.settings import (
     check_learner,
     check_samples,
     resolved,
-    trains_ahead,
+    rounds_overlap,
 )
 from healmpi.algorithms.heal.takeover import LatestModel
 from healmpi.algorithms.heal.variant import Variant
@@ -106,7 +106,7 @@ class Heal(RuleWithHubs):
         self.trains_as_hub = setup.settings.hubs_train
         if setup.joins and setup.settings.newcomers_ask:
             self._requests = MOST_REQUESTS
-        if trains_ahead(setup):
+        if rounds_overlap(setup.settings, setup.pace, setup.has_ledger):
             self.global_models = GlobalModels(setup.buffers)
         most = self.largest_weight(setup.settings, setup.nodes)
         counts = setup.samples if setup.settings.weighting == BY_SAMPLES else 1
@@ -117,7 +117,7 @@ class Heal(RuleWithHubs):
     def _roles(self, setup: Setup, among_hubs: HubAveraging) -> tuple[Client, Hub]:
         common = self, setup, self._variant, self._recorder
         if not setup.server_draws:
-            kind = eager(self.client_class) if trains_ahead(setup) else self.client_class
+            kind = self.client_class if self.global_models is None else eager(self.client_class)
             client = kind(*common)
             return client, self.hub_class(*common, among_hubs, client.take)
         self._latest = LatestModel(self, self._variant)
