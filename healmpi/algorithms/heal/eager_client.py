@@ -11,14 +11,13 @@ So a hub collects the models of one round while it answers those of the last. Ea
 one training of each client, and global_models.py tells how the hub adds their updates.
 
 An update is thus computed one round early. To make up for that, a training begins from a guess at
-the next global model: see OWN_SHARE. The idea is that of eager updates, see algorithms/eager.py.
+the next global model: see `GlobalModels.guess`. The idea is that of eager updates, see algorithms/eager.py.
 
 If a model or its answer is lost, the answer to the next model ends the wait for both. If no answer
 comes in time, the client keeps the update, and sends it again with the next one. Until its first
 answer it has no global model, and waits for each answer like any client.
 """
 
-import functools
 from typing import ClassVar
 
 import numpy as np
@@ -33,14 +32,6 @@ from healmpi.node import NEVER, Action, Setup, Trained
 
 UNDER_WAY = 2
 """Number of models that a client may have sent without an answer."""
-
-OWN_SHARE = np.float32(1 / 3)
-"""The share of its update under way by which a client expects the global model to move.
-
-With all of it, a client drifts towards its own data for two trainings, and skewed data need a
-quarter more rounds. With none, two updates cover the same ground, and long trainings overshoot.
-An outer optimizer's momentum builds up any overshoot, so with one the client expects all of it.
-"""
 
 Sent = tuple[int, int, np.ndarray]
 """A model under way: its hub, the tick until which the answer may take, and the update in it."""
@@ -75,22 +66,17 @@ class EagerClient(Client):
         rule = self._rule
         if self._base is None:
             return super().begin(tick, only_asks)
-        rule.model = self._start = self._guess(self._base)
+        rule.model = self._start = self._guess()
         self._has_trained = True
         rule.phase = Phase.TRAINING
         rule.wake = NEVER
         return [self._variant.train(rule.model)]
 
-    def _guess(self, base: np.ndarray) -> np.ndarray:
+    def _guess(self) -> np.ndarray:
         """Return the model to which the next update will probably be added."""
-        share = 1 if self._variant.takes_steps else OWN_SHARE
-        model = base
-        for _, _, update in self._under_way.values():
-            average = self._global_models.moved(model, share * update, base)
-            model = self._variant.expected_step(average)
-        if self._kept is None:
-            return model
-        return self._global_models.moved(model, self._kept, self._rule.model)
+        known = self._global_models
+        model = known.guess([update for _, _, update in self._under_way.values()], self._variant)
+        return model if self._kept is None else known.moved(model, self._kept, self._rule.model)
 
     def trained(self, event: Trained) -> list[Action]:
         """Send the update, and wait only if two models are under way."""
@@ -205,14 +191,6 @@ class EagerClient(Client):
         super().end_round()
         self._under_way = {}
         if self._base is not None and self._has_trained:
-            self._rule.model = self._guess(self._base)
+            self._rule.model = self._guess()
         self._has_trained = False
         self._kept = None
-
-
-@functools.cache
-def eager(client_class: type[Client]) -> type[Client]:
-    """Return the class of clients that train ahead. A custom class keeps its own methods."""
-    if issubclass(EagerClient, client_class):
-        return EagerClient
-    return type(client_class.__name__, (client_class, EagerClient), {})

@@ -9,7 +9,11 @@ Hubs that have averaged together give their global model the same name, so a cli
 hub. A model whose base the hub does not know is averaged as it is, like any model in HEAL.
 """
 
+from __future__ import annotations
+
 import zlib
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -18,8 +22,19 @@ from healmpi.algorithms.heal.settings import HEAVIEST
 from healmpi.messages import Message
 from healmpi.state import Stateful
 
+if TYPE_CHECKING:
+    from healmpi.algorithms.heal.variant import Variant
+
 KEPT = 3
 """Number of global models that a node keeps. A base is one round old, or two if a model is late."""
+
+OWN_SHARE = np.float32(1 / 3)
+"""The share of its update under way by which a node expects the global model to move.
+
+With all of it, a client drifts towards its own data for two trainings, and skewed data need a
+quarter more rounds. With none, two updates cover the same ground, and long trainings overshoot.
+An outer optimizer's momentum builds up any overshoot, so with one the node expects all of it.
+"""
 
 NAMES = HEAVIEST + 1
 """Names are below this, and 0 means none. A MODEL's `number` is NAMES * name + weight."""
@@ -57,6 +72,14 @@ class GlobalModels(Stateful):
         result: np.ndarray = model + update
         result.flags.writeable = False
         return with_buffers(result, trained[len(trained) - self._buffers :])
+
+    def guess(self, updates: Sequence[np.ndarray], variant: Variant) -> np.ndarray:
+        """Return the likely global model once these updates of the node have entered it."""
+        model = newest = self._by_name[self.name]
+        share = 1 if variant.takes_steps else OWN_SHARE
+        for update in updates:
+            model = variant.expected_step(self.moved(model, share * update, newest))
+        return model
 
     def rebased(self, message: Message) -> Message:
         """Return a client's MODEL as if its base had been the newest global model."""

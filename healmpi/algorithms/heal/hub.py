@@ -13,6 +13,10 @@ global model. A hub waits up to a round for other hubs. With `trains_on` it wait
 begin together: if `clock.phases` is 'common', and the period covers a round and three overlay
 steps.
 
+If clients keep their hubs (`hub_choice`), the overlay tells a hub who they are. In self-timed rounds
+it then waits only for these and its own training, except in its first round. eager_hub.py has the
+hub of `trains_ahead`.
+
 With `participation`, Elevator's hubs do not know who will contact them, so they wait until their
 deadline. A server draws its clients itself: see drawn_rounds.py.
 
@@ -25,15 +29,13 @@ from typing import ClassVar
 
 import numpy as np
 
-from healmpi.algorithms.heal.global_models import NAMES, name_for
 from healmpi.algorithms.heal.hub_averaging import SPENT, HubAveraging
 from healmpi.algorithms.heal.recording import Recorder
 from healmpi.algorithms.heal.roles import BACK, GLOBAL_MODEL, Part, Phase, RuleWithHubs
 from healmpi.algorithms.heal.settings import HEAVIEST, NEXT, HealSettings, sent_weight, trains_on
 from healmpi.algorithms.heal.variant import Variant
-from healmpi.algorithms.participation import MODEL_REQUEST
 from healmpi.messages import MODEL, Message, message_of, to_each
-from healmpi.node import NEVER, Action, GroupAbandoned, GroupAveraged, Setup, Trained
+from healmpi.node import NEVER, Action, GroupAbandoned, GroupAveraged, Setup, Train, Trained
 from healmpi.node.pace import Pace
 
 
@@ -45,12 +47,11 @@ class Hub(Part):
     """
 
     unsaved: ClassVar[frozenset[str]] = frozenset(
-        ("_begun", "_models", "_late", "_take", "_is_training", "_own_base")
+        ("_begun", "_models", "_late", "_take", "_is_training")
     )
     not_owned: ClassVar[frozenset[str]] = frozenset(("_take",))
 
     _is_training = False  # whether it has begun a training in this round
-    _own_base = 0  # the name of the global model from which its training has begun
 
     def __init__(
         self,
@@ -105,7 +106,7 @@ class Hub(Part):
         if rule.pace.in_step:
             return False
         quorum = rule.settings.quorum
-        if self._waits_for_own_model() and rule.node not in self._models and quorum == 1.0:
+        if quorum == 1.0 and self._waits_for_own_model() and rule.node not in self._models:
             return False
         if self._knows_clients() and self._usual:
             clients = rule.overlay.clients() or set()
@@ -127,16 +128,15 @@ class Hub(Part):
         return self._rule.pace.self_timed and self._rule.overlay.clients() is not None
 
     def _waits_for_own_model(self) -> bool:
-        """Whether the hub trains, and its clients may all be done before it."""
-        return self._is_training and (self._rule.global_models is not None or self._knows_clients())
+        return self._is_training and self._knows_clients()
 
     def waits_in_vain(self) -> bool:
-        """Whether the overlay has replaced this hub, or those that it waits for."""
+        """Whether the overlay has replaced this hub, or those that it waits for have left."""
         rule = self._rule
         if rule.phase is Phase.COLLECTING:
             is_replaced = rule.pace.hubs_change and not rule.overlay.is_hub()
-            is_complete = self._knows_clients() and rule.wake > rule.uploads_until
-            return is_replaced or (is_complete and self.has_quorum())
+            waits_for_clients = self._knows_clients() and rule.wake > rule.uploads_until
+            return is_replaced or (waits_for_clients and self.has_quorum())
         return rule.phase is Phase.AGREEING and self.agreement.waits_in_vain()
 
     # The round.
@@ -155,20 +155,17 @@ class Hub(Part):
         # A self-timed server begins while its last answers still wait in its uplink.
         keeps_clients = rule.overlay.followers() or self._knows_clients()
         clients_begin = max(tick, rule.uploads_until) if keeps_clients else tick
-        self._is_training = trains
-        rule.overlay.note_chosen(())
         rule.wake = clients_begin + self.collecting_time()
-        actions = self._call_clients(tick) if is_back else []
-        if trains:
-            self._own_base = 0 if rule.global_models is None else rule.global_models.name
-            actions.append(self._variant.train(rule.model))
-        if rule.global_models is not None:  # all models may have come during the last round
-            actions += self.close_if_complete(tick)
-        return actions
+        rule.overlay.note_chosen(())
+        self._is_training = trains
+        calls = self._call_clients(tick) if is_back else []
+        return [*calls, self._train(tick)] if trains else calls
+
+    def _train(self, tick: int) -> Train:
+        return self._variant.train(self._rule.model)
 
     def resign(self) -> None:
         """Forget all clients, because the node begins a round as a client itself."""
-        self._own_base = 0
         self._models = {}
         self._late = {}
         self._usual = 0
@@ -180,17 +177,9 @@ class Hub(Part):
         If nodes can drift apart, a node that cannot use the message sends an empty answer, to spare
         the client a long wait.
         """
-        rule = self._rule
-        known = rule.global_models
-        if known is not None and known.newest is not None and message.kind == MODEL_REQUEST:
-            # Rounds overlap, so a newcomer need not begin with the next one.
-            return [
-                self._empty_answer(tick, message)._replace(payload=known.newest, number=known.name)
-            ]
-        is_next = known is not None and message.source in self._models
-        if rule.phase is Phase.COLLECTING and not is_next:
+        if self._rule.phase is Phase.COLLECTING:
             self._models[message.source] = message
-        elif not rule.pace.in_step:
+        elif not self._rule.pace.in_step:
             if not self._keeps_late_models():
                 return [self._empty_answer(tick, message)]
             self._late[message.source] = message
@@ -200,8 +189,7 @@ class Hub(Part):
         """Count the hub's own model as if a client had sent it."""
         rule = self._rule
         vector = self._variant.to_send(event)
-        number = NAMES * self._own_base + self._weight
-        own = Message(MODEL, rule.node, rule.node, self._cycle, event.tick, vector, number)
+        own = self._own_message(event.tick, vector)
         if rule.phase is Phase.COLLECTING:
             rule.model = event.model
             self._models[rule.node] = own
@@ -212,27 +200,19 @@ class Hub(Part):
             self._late[rule.node] = own
         return []
 
-    def close_if_complete(self, tick: int) -> list[Action]:
-        """End the wait for clients if enough have sent.
+    def _own_message(self, tick: int, vector: np.ndarray) -> Message:
+        node = self._rule.node
+        return Message(MODEL, node, node, self._cycle, tick, vector, self._weight)
 
-        If rounds overlap, the hub's last answers must first have left its link, which it needs to
-        average with the other hubs.
-        """
-        rule = self._rule
-        if not self.has_quorum():
-            return []
-        if rule.global_models is not None and tick < rule.uploads_until:
-            rule.wake = rule.uploads_until
-            return []
-        return self.close(tick)
+    def close_if_complete(self, tick: int) -> list[Action]:
+        """End the wait for clients if enough have sent."""
+        return self.close(tick) if self.has_quorum() else []
 
     def close(self, tick: int) -> list[Action]:
         """Average the models that have arrived, and begin to average with the other hubs."""
         rule = self._rule
         hubs = self.agreement
         models = [model for _, model in sorted(self._models.items()) if model.payload is not None]
-        if rule.global_models is not None:
-            models = [rule.global_models.rebased(model) for model in models]
         weights = [min(model.number, HEAVIEST) or 1 for model in models]
         average, accepted = rule.average.sift([model.payload for model in models], weights)
         if len(accepted) < len(models):
@@ -278,11 +258,15 @@ class Hub(Part):
             requests = [message for message in self._models.values() if message.payload is None]
             return [self._empty_answer(tick, request) for request in requests]
         # An answer has the cycle of the message that it answers.
-        name = 0 if rule.global_models is None else rule.global_models.name
+        number = self._number()
         return [
-            message_of((GLOBAL_MODEL, rule.node, client, message.cycle, tick, result, name))
+            message_of((GLOBAL_MODEL, rule.node, client, message.cycle, tick, result, number))
             for client, message in sorted(self._models.items())
         ]
+
+    def _number(self) -> int:
+        """Return the `number` of the hub's answers."""
+        return 0
 
     def _keep(self, tick: int, result: np.ndarray, own: Message | None) -> None:
         """Continue from the global model. own: the hub's model of this round, if it has trained."""
@@ -294,9 +278,6 @@ class Hub(Part):
             rule.model = own.payload  # a step towards its own model does not make a global model
         else:
             self._take(result)
-            if rule.global_models is not None:
-                numbers = (rule.node, tick) if group is None else (group.epoch,)
-                rule.global_models.add(name_for(*numbers), result)
         if not only_own:
             rule.record_update(tick, self._cycle, models)
             if own is not None:

@@ -20,7 +20,8 @@ from healmpi.algorithms.heal import agreement, takeover
 from healmpi.algorithms.heal.agreement import ATTEMPT_TICKS, Agreement, attempt_time
 from healmpi.algorithms.heal.client import Client
 from healmpi.algorithms.heal.drawn_rounds import DrawingServer, DrawnClient
-from healmpi.algorithms.heal.eager_client import eager
+from healmpi.algorithms.heal.eager_client import EagerClient
+from healmpi.algorithms.heal.eager_hub import EagerHub
 from healmpi.algorithms.heal.exchange import EXCHANGE_TICKS, HUB_AVERAGE, HubExchange
 from healmpi.algorithms.heal.global_models import GlobalModels
 from healmpi.algorithms.heal.hub import Hub
@@ -116,10 +117,14 @@ class Heal(RuleWithHubs):
 
     def _roles(self, setup: Setup, among_hubs: HubAveraging) -> tuple[Client, Hub]:
         common = self, setup, self._variant, self._recorder
+        client_class = self.client_class
+        hub_class = self.hub_class
+        if self.global_models is not None:
+            client_class = _combined(client_class, EagerClient)
+            hub_class = _combined(hub_class, EagerHub)
         if not setup.server_draws:
-            kind = self.client_class if self.global_models is None else eager(self.client_class)
-            client = kind(*common)
-            return client, self.hub_class(*common, among_hubs, client.take)
+            client = client_class(*common)
+            return client, hub_class(*common, among_hubs, client.take)
         self._latest = LatestModel(self, self._variant)
         return DrawnClient(*common, self._latest), DrawingServer(*common, among_hubs, self._latest)
 
@@ -169,7 +174,7 @@ class Heal(RuleWithHubs):
         self._is_back = False
         if self.overlay.is_hub():
             self._as_client.end_round()
-            trains = self.trains_as_hub and not (self.busy or asks)
+            trains = self.settings.hubs_train and not (self.busy or asks)
             return self._as_hub.begin(tick, trains, is_back)
         self._as_hub.resign()
         return self._as_client.begin(tick, asks)
@@ -290,3 +295,8 @@ class Heal(RuleWithHubs):
     def largest_weight(settings: HealSettings, nodes: int) -> int:
         """Return the largest weight of a hub's average. The samples of all clients are unknown."""
         return {BY_HUBS: 1, BY_MODELS: nodes, BY_SAMPLES: HEAVIEST}[settings.weighting]
+
+
+def _combined(role: type[Any], eager: type[Any]) -> type[Any]:
+    """Return a client or hub whose rounds overlap. A custom role keeps its own methods."""
+    return eager if issubclass(eager, role) else type(role.__name__, (role, eager), {})
