@@ -14,11 +14,16 @@ import numpy as np
 
 from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.outer_optimizers import Outer
-from healmpi.messages import CLIENTS, HUBS, Message, numbered
+from healmpi.algorithms.real_weights import codes_as_integers
+from healmpi.messages import CLIENTS, HUBS, Message, numbered, values_in
 from healmpi.node import Action, EnterGroup
 
 Records = Mapping[int, Any]
 """The records by node id, for the nodes that have one."""
+
+
+UNKNOWN = -1
+"""The code of a Byzantine hub's weight. Only its coordinator has seen what it reported."""
 
 
 def found_by(
@@ -104,6 +109,10 @@ class CentralRecord(NamedTuple):
     outer: Outer | None = None
     # Hub: the average of its group, if a codec has rounded that to `result`.
     unrounded: np.ndarray | None = None
+    # Hub of a custom rule: the weights that it gave its contributors. None: those that they sent.
+    chosen_weights: tuple[int, ...] | None = None
+    # Hub: whether `weight` is a code (real_weights.py), from which a group's `weights` are computed.
+    has_codes: bool = False
 
     def objections(self, node: int, records: Records, average: Average) -> list[str]:
         """Return a sentence for each error."""
@@ -119,9 +128,9 @@ class CentralRecord(NamedTuple):
         for one in actions:
             if type(one) is EnterGroup:
                 place = one.members.index(node)
-                found = found._replace(
-                    average=one.vector if one.weights[place] else None, weight=one.weights[place]
-                )
+                found = found._replace(average=one.vector if one.weights[place] else None)
+                if not self.has_codes:
+                    found = found._replace(weight=one.weights[place])
             elif type(one) is Message and numbered(one.kind).carries_model:
                 serves = numbered(one.kind).serves
                 if serves == CLIENTS:
@@ -129,8 +138,13 @@ class CentralRecord(NamedTuple):
                 elif serves == HUBS:
                     found = found._replace(average=one.payload, weight=min(one.number, self.most))
                 else:
-                    found = found._replace(sent=one.payload, counts=one.number or 1)
+                    sent = None if one.payload is None else values_in(one)
+                    found = found._replace(sent=sent, counts=one.number or 1)
         return found
+
+    def as_byzantine(self) -> CentralRecord:
+        """Return the record of a node that may have reported another weight than it has recorded."""
+        return self._replace(weight=UNKNOWN) if self.has_codes else self
 
     def _of_hub(self, records: Records, average: Average) -> list[str]:
         """Compare a hub's average with the models that its clients sent."""
@@ -138,7 +152,8 @@ class CentralRecord(NamedTuple):
             return [f"averaged models from nodes {missing}, but those nodes sent no model"]
         expected = None
         if sent := _sent(self.contributors, records):
-            expected = average.serial(sent, [records[one].counts for one in self.contributors])
+            weights = self.chosen_weights or [records[one].counts for one in self.contributors]
+            expected = average.serial(sent, weights)
         if self.outer and expected is not None:
             expected = copy.copy(self.outer).step(expected)
         return _compared(expected, self.average, "the models of", self.contributors)
@@ -150,16 +165,20 @@ class CentralRecord(NamedTuple):
                 return []
             return ["sent a model that is not its average, although it was in no group"]
         averages = [records[member].average for member in self.members]
-        for member, one, weight in zip(self.members, averages, self.weights, strict=True):
+        reported = tuple(records[member].weight for member in self.members)
+        if self.has_codes:
+            reported = self.weights if UNKNOWN in reported else codes_as_integers(reported)
+        for member, one, weight, its_weight in zip(
+            self.members, averages, self.weights, reported, strict=True
+        ):
             if (one is None) != (weight == 0):
                 return [
                     f"group member {member} has weight {weight} and "
                     f"{'no' if one is None else 'an'} average"
                 ]
-            if weight != records[member].weight:
+            if weight != its_weight:
                 return [
-                    f"group member {member} has weight {weight} here, "
-                    f"but reported {records[member].weight}"
+                    f"group member {member} has weight {weight} here, but reported {its_weight}"
                 ]
         size = next((len(one) for one in averages if one is not None), 0)
         vectors = [np.zeros(size, np.float32) if one is None else one for one in averages]

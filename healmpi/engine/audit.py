@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 import numpy as np
 
 from healmpi.algorithms.averaging import Average, Counts, Gather
-from healmpi.algorithms.records import GroupRecord, Records, found_by, same
+from healmpi.algorithms.records import CentralRecord, GroupRecord, Records, found_by, same
 from healmpi.node import Action
 
 
@@ -32,6 +32,10 @@ def recompute(
     """
     byzantine_actions, found = byzantine_actions or {}, []
     altered = {**(packed_actions or {}), **byzantine_actions}
+    records = dict(records)
+    for node in byzantine_actions:
+        if type(records.get(node)) is CentralRecord:
+            records[node] = records[node].as_byzantine()
     # The members of an all-reduce share their list and their average. To check each would take
     # time with the square of their number.
     right_groups = set()

@@ -159,7 +159,7 @@ class Driver(ABC):
         nodes = self._population.nodes
         self._recorder.trained_now(results)
         self._since = time.perf_counter()
-        for node, model, _, _, _, steps in results:
+        for node, model, loss, _, _, steps in results:
             nodes[node].training = False
             self._learner.received(node)
-            self._handle(nodes[node], tick, Trained(tick, model, steps))
+            self._handle(nodes[node], tick, Trained(tick, model, steps, loss))

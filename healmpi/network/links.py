@@ -38,6 +38,7 @@ from healmpi.messages import (
 from healmpi.network import fair_rates
 from healmpi.network.profiles import Network, ticks
 from healmpi.node.capacities import Capacities
+from healmpi.node.hubs import CONTRIBUTION
 
 UP, DOWN = 0, 1
 
@@ -378,7 +379,7 @@ class Links:
         Messages must be given in the order in which they reach it.
         """
         kind = KIND_OF[message.kind]
-        if self._server and (kind == MODEL or kind.serves == HUBS):
+        if self._server and (kind in (MODEL, CONTRIBUTION) or kind.serves == HUBS):
             rate = self._server
         else:
             rate = self._down[message.target] if self._down else 0.0

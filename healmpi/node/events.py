@@ -1,5 +1,6 @@
 """The events that a host passes to a node, and the actions that the node returns."""
 
+import math
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -35,11 +36,14 @@ class Trained(NamedTuple):
 
     - model: the trained model, float32 [size]
     - steps: number of optimizer steps
+    - loss: mean loss of the batches, each before its step. It can be NaN or infinite, and is NaN in
+      a Peer. `privacy.unit` does not protect it
     """
 
     tick: int
     model: np.ndarray
     steps: int = 0
+    loss: float = math.nan
 
 
 class Uploading(NamedTuple):

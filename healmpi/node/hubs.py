@@ -1,7 +1,20 @@
-"""What nodes know when they choose hubs: about themselves, and about the hubs (docs/changing-heal.md)."""
+"""What nodes know when they choose hubs, and hubs when they weigh clients (docs/changing-heal.md)."""
 
 import math
 from typing import NamedTuple
+
+import numpy as np
+
+from healmpi.messages import APPENDED_MASK, kind
+
+CONTRIBUTION = kind("contribution", carries_model=True, appends_ids=True)
+"""Takes the place of a client's MODEL if the rule has its own `Heal.client_weight`.
+
+- payload: the model, then ids that describe its training, see algorithms/heal/weights.py
+- number: the client's samples, shifted by SAMPLES_SHIFT, plus the number of these ids
+"""
+
+SAMPLES_SHIFT = APPENDED_MASK.bit_length()
 
 
 class Candidate(NamedTuple):
@@ -45,3 +58,23 @@ class KnownHub(NamedTuple):
     clients: int = 0
     round_trip_s: float = 0.0
     is_mine: bool = False
+
+
+class Contribution(NamedTuple):
+    """What a hub knows of a model that it is about to average, for `Heal.client_weight`.
+
+    - id: the node that has trained it; with `rule.hubs_train` this can be the hub itself
+    - samples: the number of that node's training samples
+    - steps: the number of optimizer steps in the training
+    - loss: the mean loss of the training's batches, each before its step; finite
+    - age: the number of global models that were computed after the one from which the training
+      began, as far as the hub knows; 0 in an undisturbed lockstep run
+    - model: the model as it will be averaged, float32 [size]; finite and read-only
+    """
+
+    id: int
+    samples: int
+    steps: int
+    loss: float
+    age: int
+    model: np.ndarray

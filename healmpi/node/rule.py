@@ -253,6 +253,11 @@ class Rule(NumberRecorder):
         return False
 
     @classmethod
+    def weighs_clients(cls) -> bool:
+        """Whether its clients send their losses and more, from which hubs compute their weights."""
+        return False
+
+    @classmethod
     def drawn_rounds(cls, topology: Any) -> DrawnRounds | None:
         """Return what `rule.server_draws` needs on a topology with servers; None: it has no effect."""
         return None

@@ -11,5 +11,6 @@ The parts that client and hub are given:
 
     hub_averaging.py    how hubs average with each other: agreement.py or exchange.py
     variant.py          what is trained and sent: as published, scaffold.py or outer_step.py
+    weights.py          what a custom `Heal.client_weight` needs
     recording.py        notes for the audit and the ledger
 """

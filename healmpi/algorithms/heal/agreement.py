@@ -447,7 +447,7 @@ class Agreement(HubAveraging):
             return self._without_others("solo")
         weight_of = {**self._promises, self._node: self._weight}
         members = tuple(sorted(weight_of))
-        weights = tuple(weight_of[member] for member in members)
+        weights = self._weights_for([weight_of[member] for member in members])
 
         # The epoch stays the same while the same members succeed in consecutive cycles: the
         # transport then reuses their communicator.

@@ -123,7 +123,7 @@ class EagerClient(Client):
         rule = self._rule
         model = self._variant.take(answer.payload)
         self._variant.answered()
-        self._global_models.add(answer.number, model)
+        self._global_models.add(answer.number % NAMES, model)
         self._answered_at = answer.tick
         self._kept = None
         self._forget_answered(answer)

@@ -54,7 +54,7 @@ class EagerHub(Hub):
         known = self._global_models
         if message.kind == MODEL_REQUEST and known.newest is not None:
             answer = self._empty_answer(tick, message)
-            return [answer._replace(payload=known.newest, number=known.name)]
+            return [answer._replace(payload=known.newest, number=self._number())]
         if self._rule.phase is Phase.COLLECTING and message.source in self._models:
             self._late[message.source] = message
             return []
@@ -121,4 +121,4 @@ class EagerHub(Hub):
         self._global_models.add(name, rule.model)
 
     def _number(self) -> int:
-        return self._global_models.name
+        return super()._number() + self._global_models.name

@@ -140,11 +140,13 @@ class HubExchange(HubAveraging):
         self._received = {}
         self.wake = NEVER
         self._members = tuple(averages)
-        self._weights = tuple(weight for _, weight, _ in averages.values())
+        self._weights = self._weights_for([weight for _, weight, _ in averages.values()])
         alone = len(self._members) == 1
         self._used = [
             (hub, cycle, vector, 1 if alone else weight)
-            for hub, (vector, weight, cycle) in averages.items()
+            for (hub, (vector, _, cycle)), weight in zip(
+                averages.items(), self._weights, strict=True
+            )
             if vector is not None
         ]
         if alone:

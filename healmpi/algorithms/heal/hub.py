@@ -21,7 +21,7 @@ With `participation`, Elevator's hubs do not know who will contact them, so they
 deadline. A server draws its clients itself: see drawn_rounds.py.
 
 With `weighting = 'samples'` a model counts with all samples of its node, even if the training has
-used fewer.
+used fewer. weights.py has the weights of a custom `Heal.client_weight`.
 """
 
 from collections.abc import Callable, Sequence
@@ -29,11 +29,13 @@ from typing import ClassVar
 
 import numpy as np
 
+from healmpi.algorithms.heal.global_models import NAMES
 from healmpi.algorithms.heal.hub_averaging import SPENT, HubAveraging
 from healmpi.algorithms.heal.recording import Recorder
 from healmpi.algorithms.heal.roles import BACK, GLOBAL_MODEL, Part, Phase, RuleWithHubs
 from healmpi.algorithms.heal.settings import HEAVIEST, NEXT, HealSettings, sent_weight, trains_on
 from healmpi.algorithms.heal.variant import Variant
+from healmpi.algorithms.heal.weights import Weighed, Weighing
 from healmpi.messages import MODEL, Message, message_of, to_each
 from healmpi.node import NEVER, Action, GroupAbandoned, GroupAveraged, Setup, Train, Trained
 from healmpi.node.pace import Pace
@@ -170,6 +172,8 @@ class Hub(Part):
         self._late = {}
         self._usual = 0
         self.agreement.forget_group()
+        if self._rule.weighing is not None:
+            self._rule.weighing.keep_only(())
 
     def collect(self, tick: int, message: Message) -> list[Action]:
         """Store a client's model or request.
@@ -213,15 +217,19 @@ class Hub(Part):
         rule = self._rule
         hubs = self.agreement
         models = [model for _, model in sorted(self._models.items()) if model.payload is not None]
-        weights = [min(model.number, HEAVIEST) or 1 for model in models]
+        if rule.weighing is None:
+            weights = [min(model.number, HEAVIEST) or 1 for model in models]
+            total = None
+        else:
+            models, weights, total = self._weigh(rule.weighing, models)
         average, accepted = rule.average.sift([model.payload for model in models], weights)
         if len(accepted) < len(models):
             models = [models[place] for place in accepted]
             weights = [weights[place] for place in accepted]
         if average is not None:
             average = self._variant.step(average)
-        # 0 without models; otherwise 1, or the number of models or samples in the average.
-        weight = min(sum(weights), hubs.largest_weight)
+        # 0 without models; otherwise 1, the number of models or samples, or the custom weights.
+        weight = min(sum(weights), hubs.largest_weight) if total is None else total
         self._recorder.collected(self._cycle, models, weights, average, weight)
         for model in models:
             if model.source != rule.node:
@@ -232,6 +240,17 @@ class Hub(Part):
             behind = rule.pace.start_lag or rule.pace.lag
             hubs.latest = self._begun + behind + self.collecting_time()
         return self._agree(tick, hubs.begin(tick, self._cycle, average, weight, self._vector_size))
+
+    def _weigh(self, weighing: Weighing, models: Sequence[Message]) -> Weighed:
+        """Apply the rule's `client_weight`. A client that is left out counts as one that only asks."""
+        weighed = weighing.weigh(models)
+        weighing.keep_only(self._late.values())
+        left_out = {model.source for model in models} - {model.source for model in weighed.models}
+        for source in left_out:
+            self._models[source] = self._models[source]._replace(payload=None)
+        if self._rule.node in left_out:
+            del self._models[self._rule.node]
+        return weighed
 
     def _finish(self, tick: int) -> list[Action]:
         """End the round: keep the global model, if there is one, and answer the clients."""
@@ -266,7 +285,8 @@ class Hub(Part):
 
     def _number(self) -> int:
         """Return the `number` of the hub's answers."""
-        return 0
+        weighing = self._rule.weighing
+        return 0 if weighing is None else NAMES * weighing.version
 
     def _keep(self, tick: int, result: np.ndarray, own: Message | None) -> None:
         """Continue from the global model. own: the hub's model of this round, if it has trained."""
@@ -278,6 +298,8 @@ class Hub(Part):
             rule.model = own.payload  # a step towards its own model does not make a global model
         else:
             self._take(result)
+        if rule.weighing is not None:
+            rule.weighing.note_global_model()
         if not only_own:
             rule.record_update(tick, self._cycle, models)
             if own is not None:

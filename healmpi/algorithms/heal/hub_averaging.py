@@ -5,6 +5,7 @@ from typing import ClassVar
 
 import numpy as np
 
+from healmpi.algorithms.real_weights import codes_as_integers
 from healmpi.messages import Commitment, Message
 from healmpi.node import NEVER, Action, EnterGroup, GroupAbandoned, GroupAveraged, Overlay
 from healmpi.node.pace import Pace
@@ -41,10 +42,12 @@ class HubAveraging(Stateful):
     - result: after the end, float32 [size], or None if no hub had a model
     - unrounded: for the audit, the result before a codec has rounded it; None: the same
     - latest: the tick by which all other hubs are ready to average; NEVER: unknown
+    - has_codes: whether hubs report their weights as codes, see algorithms/real_weights.py
     """
 
     unrounded: np.ndarray | None = None
     latest: int = NEVER
+    has_codes: bool = False
 
     not_owned: ClassVar[frozenset[str]] = frozenset(("_overlay", "_pace"))
 
@@ -69,6 +72,10 @@ class HubAveraging(Stateful):
     def _are_replaced(self, hubs: Collection[int]) -> bool:
         """Whether the overlay has replaced all of these hubs."""
         return self._pace.hubs_change and set(hubs).isdisjoint(self._overlay.hubs())
+
+    def _weights_for(self, reported: Sequence[int]) -> tuple[int, ...]:
+        """Return the weights in the average of hubs that have reported these numbers."""
+        return codes_as_integers(reported) if self.has_codes else tuple(reported)
 
     @property
     def largest_weight(self) -> int:

@@ -38,12 +38,15 @@ class Recorder(Configured):
 
     - counts: the weight of the node's own model
     - most: the largest weight of a hub's average
+    - is_custom: whether the rule is a subclass, whose hubs may choose the weights of their clients
+    - has_codes: see `CentralRecord`
     """
 
-    def __init__(self, notes: Notes, counts: int, most: int):
+    def __init__(self, notes: Notes, counts: int, most: int, is_custom: bool, has_codes: bool):
         self._notes: Notes = weakref.proxy(notes)
         self._counts = counts
-        self._empty = CentralRecord(most=most)
+        self._is_custom = is_custom
+        self._empty = CentralRecord(most=most, has_codes=has_codes)
         self.new_round()
 
     def new_round(self) -> None:
@@ -72,6 +75,8 @@ class Recorder(Configured):
         notes = self._notes
         clients = tuple(model.source for model in models)
         notes.record = notes.record._replace(contributors=clients, average=vector, weight=weight)
+        if self._is_custom:
+            notes.record = notes.record._replace(chosen_weights=tuple(weights))
         if notes.averagings is not None:
             used = [
                 (model.source, model.cycle, model.payload, counts)

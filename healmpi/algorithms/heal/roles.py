@@ -1,21 +1,27 @@
 """What HEAL's client and hub share: the hub's answer, the phases of a round, and the node's rule."""
 
+from __future__ import annotations
+
 import weakref
 from collections.abc import Sequence
 from enum import Enum, auto
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 from healmpi.algorithms.heal.global_models import GlobalModels
-from healmpi.algorithms.heal.settings import AT_RANDOM, HealSettings
+from healmpi.algorithms.heal.settings import AT_RANDOM, HealSettings, usual_weight
 from healmpi.messages import CLIENTS, kind
 from healmpi.node import Rule
-from healmpi.node.hubs import KnownHub
+from healmpi.node.hubs import Contribution, KnownHub
 from healmpi.state import Stateful
+
+if TYPE_CHECKING:
+    from healmpi.algorithms.heal.weights import Weighing
 
 GLOBAL_MODEL = kind("global_model", carries_model=True, serves=CLIENTS)
 """The global model of a hub or server, for a client. Without a payload: there will be none.
 
 From a server that draws its clients, it tells the client to train; its number is the model's version.
+Otherwise the number is NAMES * version + name, see weights.py and global_models.py; 0 without them.
 """
 
 STANDBY_MODEL = kind("standby_model", carries_model=True, serves=CLIENTS)
@@ -43,6 +49,19 @@ class RuleWithHubs(Rule):
 
     global_models: GlobalModels | None = None
     """The node's last global models, if its rounds overlap."""
+
+    weighing: Weighing | None = None
+    """What the node needs if the rule has its own `client_weight`."""
+
+    def client_weight(self, client: Contribution) -> float:
+        """Return the weight of a model in the global one: a finite number >= 0, of any scale.
+
+        A hub calls this for each model that it is about to average, its own too. A weight of 0 leaves
+        the model out. By default it follows `rule.weighting`: the client's samples, or 1.
+
+        If a subclass overrides it, a hub's average counts with the sum of its clients' weights.
+        """
+        return usual_weight(self.settings, client.samples)
 
     def choose_hubs(self, hubs: Sequence[KnownHub], count: int) -> Sequence[KnownHub]:
         """Return the hubs to which a client sends its model: at least one, and at most `count`.

@@ -11,7 +11,7 @@ The overlay decides which nodes are hubs. In ticks after the start of the round:
 A server that draws some of its clients for each round sends its model first: drawn_rounds.py.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar
 
 import numpy as np
@@ -42,13 +42,17 @@ from healmpi.algorithms.heal.settings import (
     check_samples,
     resolved,
     rounds_overlap,
+    usual_weight,
 )
 from healmpi.algorithms.heal.takeover import LatestModel
 from healmpi.algorithms.heal.variant import Variant
+from healmpi.algorithms.heal.weights import Weighing
 from healmpi.algorithms.outer_optimizers import outer_of
 from healmpi.algorithms.participation import MODEL_REQUEST
+from healmpi.algorithms.real_weights import LARGEST_CODE
 from healmpi.messages import GROUP_REDUCTION, MODEL, Kind, Message
 from healmpi.node import HUBS, Action, GroupAbandoned, GroupAveraged, Setup, Trained
+from healmpi.node.hubs import CONTRIBUTION
 from healmpi.node.pace import LOCKSTEP, Pace
 from healmpi.node.rule import DrawnRounds
 from healmpi.settings import Section
@@ -109,11 +113,17 @@ class Heal(RuleWithHubs):
             self._requests = MOST_REQUESTS
         if rounds_overlap(setup.settings, setup.pace, setup.has_ledger):
             self.global_models = GlobalModels(setup.buffers)
-        most = self.largest_weight(setup.settings, setup.nodes)
-        counts = setup.samples if setup.settings.weighting == BY_SAMPLES else 1
+        weighs = self.weighs_clients()
+        most = LARGEST_CODE if weighs else self.largest_weight(setup.settings, setup.nodes)
+        counts = usual_weight(setup.settings, setup.samples)
         self._variant = self._variant_for(setup)
-        self._recorder = Recorder(self, counts, most)
+        self._recorder = Recorder(
+            self, counts, most, is_custom=type(self) is not Heal, has_codes=weighs
+        )
         self._as_client, self._as_hub = self._roles(setup, self._among_hubs(setup, most))
+        if weighs:
+            self.weighing = Weighing(self, setup.samples, self._latest)
+            self._as_hub.agreement.has_codes = True
 
     def _roles(self, setup: Setup, among_hubs: HubAveraging) -> tuple[Client, Hub]:
         common = self, setup, self._variant, self._recorder
@@ -181,7 +191,10 @@ class Heal(RuleWithHubs):
 
     def trained(self, event: Trained) -> list[Action]:
         role = self._as_client if self.phase is Phase.TRAINING else self._as_hub
-        return role.trained(event)
+        if self.weighing is None:
+            return role.trained(event)
+        self.weighing.trained(event)
+        return self.weighing.with_facts(role.trained(event))
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Handle messages. Those of other cycles and unexpected ones have no effect."""
@@ -194,6 +207,8 @@ class Heal(RuleWithHubs):
                 continue
             if message.kind == MODEL or message.kind == MODEL_REQUEST:
                 actions += hub.collect(tick, message)
+            elif message.kind == CONTRIBUTION and self.weighing is not None:
+                actions += hub.collect(tick, self.weighing.as_model(message))
             elif message.kind == GLOBAL_MODEL or message.kind == STANDBY_MODEL:
                 actions += client.receive(tick, message)
             else:
@@ -204,7 +219,7 @@ class Heal(RuleWithHubs):
             client.finish(tick)
         if of_hubs:
             actions += hub.receive(tick, of_hubs)
-        return actions
+        return actions if self.weighing is None else self.weighing.with_facts(actions)
 
     def alarm(self, tick: int) -> list[Action]:
         if self.phase is Phase.AWAITING:
@@ -221,11 +236,25 @@ class Heal(RuleWithHubs):
         self._is_back = True
         self._as_hub.agreement.forget_group()
 
+    def hand_over(self) -> tuple[np.ndarray, int]:
+        model, number = super().hand_over()
+        return model, number if self.weighing is None else self.weighing.version
+
     def adopt(self, model: np.ndarray, number: int) -> None:
         self.model = model
         self._requests = 0
         self._is_back = True
         self._variant.adopt(model)
+        if self.weighing is not None:
+            self.weighing.adopt(number)
+
+    def record_update(
+        self, tick: int, cycle: int, messages: Iterable[Message], model: np.ndarray | None = None
+    ) -> None:
+        if self.weighing is not None:
+            messages = tuple(messages)
+            self.weighing.note_answers(messages)
+        super().record_update(tick, cycle, messages, model)
 
     # Durations, in ticks.
 
@@ -274,6 +303,10 @@ class Heal(RuleWithHubs):
     @classmethod
     def needs_guidance(cls, settings: HealSettings) -> bool:
         return settings.hub_choice != AT_RANDOM or cls.choose_hubs is not Heal.choose_hubs
+
+    @classmethod
+    def weighs_clients(cls) -> bool:
+        return cls.client_weight is not RuleWithHubs.client_weight
 
     @classmethod
     def fetches_model(cls, settings: HealSettings) -> bool:

@@ -32,7 +32,7 @@ class Scaffold(Variant):
 
     def train(self, model: np.ndarray) -> Train:
         self._start = model
-        return Train(model, self.variates.correction())
+        return super().train(model)._replace(correction=self.variates.correction())
 
     def to_send(self, event: Trained) -> np.ndarray:
         draw = self._draw

@@ -209,6 +209,11 @@ def check_samples(settings: Any, samples: int) -> None:
         raise settings.refusal("weighting", allowed)
 
 
+def usual_weight(settings: HealSettings, samples: int) -> int:
+    """Return the weight that `rule.weighting` gives to the model of a node with so many samples."""
+    return samples if settings.weighting == BY_SAMPLES else 1
+
+
 def sent_weight(setup: Setup) -> int:
     """Return the `number` of a node's MODEL: the size of its shard if that is its weight, else 0."""
     return setup.samples if setup.settings.weighting == BY_SAMPLES else 0

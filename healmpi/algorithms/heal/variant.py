@@ -22,6 +22,8 @@ class Variant(Part):
 
     def train(self, model: np.ndarray) -> Train:
         """Return the action that trains this model."""
+        if self._rule.weighing is not None:
+            self._rule.weighing.begin_training()
         return Train(model)
 
     def to_send(self, event: Trained) -> np.ndarray:

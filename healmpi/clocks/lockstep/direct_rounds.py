@@ -46,8 +46,8 @@ def run_rounds(
     while True:
         if wanted:
             results, wanted = train(wanted), []
-            for node, model, _, _, _, steps in results:
-                collect(node, rules[node].end_training(Trained(tick, model, steps)))
+            for node, model, loss, _, _, steps in results:
+                collect(node, rules[node].end_training(Trained(tick, model, steps, loss)))
         inbox: defaultdict[int, list[Message]] = defaultdict(list)
         if sent:
             traffic.passed(sent, rules)

@@ -120,7 +120,7 @@ class Replay:
         if code is Code.TRAINED:
             result = self._trained.pop(node)
             cast(Learner, self._learner).received(node)
-            return self._pass_event(node, Trained(tick, result.model, result.steps))
+            return self._pass_event(node, Trained(tick, result.model, result.steps, result.loss))
         if code is Code.DIED:
             return True
         if code is Code.REPLACED:

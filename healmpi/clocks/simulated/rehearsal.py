@@ -46,6 +46,9 @@ NODE_FLOATS = 10_000
 CHANGES = (1.0, 1e-2, 1e-4)
 """Scales of the noise, in turn. A rule that sends the changes above a threshold shows its most."""
 
+LOSS = 1.0
+"""The loss that each training reports."""
+
 PACE = Pace(asynchronous=True)
 
 
@@ -198,4 +201,5 @@ class Rehearsal:
             elif type(action) is Train:
                 noise = np.roll(self._noise, self._rng.integers(len(self._noise)))
                 model = action.model + CHANGES[node.cycle % len(CHANGES)] * noise
-                yield from self._handle(node, Trained(event.tick, model, self._steps(node.id)))
+                trained = Trained(event.tick, model, self._steps(node.id), LOSS)
+                yield from self._handle(node, trained)

@@ -24,6 +24,7 @@ from healmpi.algorithms.averaging import Average
 from healmpi.algorithms.participation import MODEL_REQUEST, participation_of
 from healmpi.messages import MODEL, PROOF, Kind
 from healmpi.node import ALONE, HUBS, PEERS, MixingRule, Rule
+from healmpi.node.hubs import CONTRIBUTION
 from healmpi.node.rule import DrawnRounds
 from healmpi.node.synchronizers import ROUND_NOTICE
 from healmpi.overlay.standby import Standby
@@ -296,6 +297,8 @@ class ChosenProtocol:
         kinds = [*self.topology.sent_kinds, *self.rule.kinds]
         if self.rule.needs == HUBS and asks:
             kinds.append(MODEL_REQUEST)
+        if self.rule.weighs_clients():
+            kinds.append(CONTRIBUTION)
         if self.self_timed and issubclass(self.rule, MixingRule):
             kinds.append(ROUND_NOTICE)
         if self.drawn_rounds is not None:

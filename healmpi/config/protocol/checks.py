@@ -22,6 +22,9 @@ def check_protocol(draft: Draft, chosen: ChosenProtocol) -> None:
     if chosen.rule.needs_sgd or chosen.rule.acts_in_steps:
         allowed = "expected a rule that neither needs SGD nor acts inside the steps of your loop"
         raise chosen.choices["rule"].refusal(allowed)
+    if chosen.rule.weighs_clients():
+        allowed = "expected a rule without its own client_weight: a Peer does not know your loss"
+        raise chosen.choices["rule"].refusal(allowed)
     check_learner(chosen, plain_rate=None)
     check_required(ProtocolRun(draft.sections, chosen), PROTOCOL_NEEDS)
     check_asynchronous(draft)
@@ -64,6 +67,10 @@ def check_privacy(draft: Draft, chosen: ChosenProtocol, plain_rate: float | None
         return
     if not chosen.rule.learns:
         raise privacy.refusal("unit", f"expected {NONE!r}, since this run trains no models")
+    if chosen.rule.weighs_clients():
+        rule = f"{chosen.choices['rule'].label}, which has its own client_weight"
+        why = "clients send their exact losses and numbers of samples, which are not private"
+        raise privacy.refusal("unit", f"expected {NONE!r} with {rule}; {why}")
     if privacy.epsilon and draft.has_budget and not privacy.trainings:
         raise privacy.refusal(
             "trainings",

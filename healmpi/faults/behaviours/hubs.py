@@ -13,7 +13,8 @@ attack would reverse its own effect every second time.
 `heavy` and `everywhere` give a node more influence on averages, and `split` divides a hub group.
 
 Against `heavy`, honest nodes cap the weights and ages that others claim. Weights are not capped
-with `rule.weighting = 'samples'`, and neither are those that a group's coordinator sends.
+with `rule.weighting = 'samples'` or a custom `client_weight`, and neither are those that a group's
+coordinator sends.
 """
 
 from collections.abc import Sequence
@@ -22,8 +23,18 @@ from typing import Any, ClassVar
 import numpy as np
 
 from healmpi.faults.behaviours.behaviour import STRENGTH, AttackGroup, Behaviour
-from healmpi.messages import CLIENTS, HUBS, MODEL, Message, numbered, values_in, with_values
+from healmpi.messages import (
+    CLIENTS,
+    HUBS,
+    MODEL,
+    Message,
+    appended_ids,
+    numbered,
+    values_in,
+    with_values,
+)
 from healmpi.node import Action, EnterGroup
+from healmpi.node.hubs import CONTRIBUTION, SAMPLES_SHIFT
 from healmpi.streams import Picker
 
 HUGE = 2**31 - 1
@@ -160,7 +171,8 @@ class Heavy(Behaviour):
     """Send the largest possible number with each model.
 
     This number is the weight of the model, or in gossip its age. A weight of 0 stays 0. As
-    the coordinator of a hub group, the node also raises its weight in the commits.
+    the coordinator of a hub group, the node also raises its weight in the commits. For a custom
+    `client_weight` it claims that many samples.
     """
 
     name: ClassVar[str] = "heavy"
@@ -189,6 +201,8 @@ class Heavy(Behaviour):
             )
             self.committed = epoch, weights
             return action._replace(payload=members + weights)
+        if kind == CONTRIBUTION:
+            return action._replace(number=HUGE << SAMPLES_SHIFT | appended_ids(action))
         has_weight = action.number > 0 and (kind.weighs or action.kind == MODEL)
         return action._replace(number=HUGE) if has_weight else action
 
@@ -201,7 +215,7 @@ class Everywhere(Behaviour):
 
     def __call__(self, actions: Sequence[Action]) -> list[Action]:
         found = super().__call__(actions)
-        votes = [one for one in found if type(one) is Message and one.kind == MODEL]
+        votes = [one for one in found if type(one) is Message and one.kind in (MODEL, CONTRIBUTION)]
         reached = {self.node, *(vote.target for vote in votes)}
         others = sorted(hub for hub in self.hubs() if hub not in reached) if votes else ()
         return found + [votes[0]._replace(target=hub) for hub in others]
