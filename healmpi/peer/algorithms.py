@@ -83,6 +83,7 @@ def check(config: ProtocolConfig, table: Mapping[str, Any]) -> None:
     if not (chosen.topology.open_membership and chosen.rule.open_membership):
         raise ALGORITHM.refusal(config.run.algorithm)
     own = _names("rule", chosen.rule_settings) | _names("topology", chosen.topology.settings)
+    own |= set(chosen.usual_names.values())
     is_streamed_round = is_streamed(config, table)
     if is_streamed_round:
         own.add(CODEC.name)

@@ -14,9 +14,11 @@ from typing import Any, NamedTuple
 from healmpi.algorithms.allreduce.rule import AllReduce
 from healmpi.algorithms.codecs.changes import CODECS
 from healmpi.algorithms.codecs.codec import INT2, INT4, TOPK
+from healmpi.algorithms.heal.settings import AT_RANDOM
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.config.protocol.catalogue import ALGORITHMS, CUSTOM, RULES, TOPOLOGIES
 from healmpi.config.protocol.sections import PROTOCOL_SECTIONS, REALTIME
+from healmpi.overlay.elevator.node import NO_SCORE
 from healmpi.settings import UsageError
 
 Table = Mapping[str, Any]
@@ -251,6 +253,19 @@ OPTIONS = (
         "rule.hubs_train", default=True, fixed=Fixed(True, "your loop trains whatever its role")
     ),
     PeerOption("rule.participation", fixed=Fixed(1.0, "all peers take part")),
+    PeerOption(
+        "rule.hub_choice",
+        default=AT_RANDOM,
+        fixed=Fixed(AT_RANDOM, "the default algorithm balances its hubs by itself"),
+    ),
+    PeerOption(
+        "rule.trains_ahead", default=False, fixed=Fixed(False, "your loop trains while it waits")
+    ),
+    PeerOption(
+        "elevator.hub_score",
+        default=NO_SCORE,
+        fixed=Fixed(NO_SCORE, "the default algorithm chooses hubs by their links"),
+    ),
     PeerOption("elevator.lift_cycle", fixed=_NO_LIFT),
     PeerOption("elevator.lift_every", fixed=_NO_LIFT),
     PeerOption(

@@ -81,20 +81,21 @@ class Algorithm(NamedTuple):
     """A named algorithm.
 
     - options: section -> field -> value; fields that the user sets take precedence
-    - timed_rule: further fields of the section `rule` in simulated and real time
+    - timed: further options, in the same form, in simulated and real time
     """
 
     topology: str
     rule: str
     doc: str
     options: Mapping[str, Mapping[str, Any]] = {}
-    timed_rule: Mapping[str, Any] = {}
+    timed: Mapping[str, Mapping[str, Any]] = {}
 
     def options_if(self, is_timed: bool) -> Mapping[str, Mapping[str, Any]]:
         """All options that the algorithm sets on such a clock."""
-        if not (is_timed and self.timed_rule):
+        if not is_timed:
             return self.options
-        return {**self.options, "rule": {**self.options["rule"], **self.timed_rule}}
+        timed = {title: {**self.options[title], **more} for title, more in self.timed.items()}
+        return {**self.options, **timed}
 
 
 _FILE = resources.files("healmpi") / "algorithms" / "algorithms.toml"
