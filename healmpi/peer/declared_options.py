@@ -253,19 +253,10 @@ OPTIONS = (
         "rule.hubs_train", default=True, fixed=Fixed(True, "your loop trains whatever its role")
     ),
     PeerOption("rule.participation", fixed=Fixed(1.0, "all peers take part")),
-    PeerOption(
-        "rule.hub_choice",
-        default=AT_RANDOM,
-        fixed=Fixed(AT_RANDOM, "the default algorithm balances its hubs by itself"),
-    ),
-    PeerOption(
-        "rule.trains_ahead", default=False, fixed=Fixed(False, "your loop trains while it waits")
-    ),
-    PeerOption(
-        "elevator.hub_score",
-        default=NO_SCORE,
-        fixed=Fixed(NO_SCORE, "the default algorithm chooses hubs by their links"),
-    ),
+    # A peer cannot change these three, see ONLY_OF_RUNS.
+    PeerOption("rule.hub_choice", default=AT_RANDOM),
+    PeerOption("rule.trains_ahead", default=False),
+    PeerOption("elevator.hub_score", default=NO_SCORE),
     PeerOption("elevator.lift_cycle", fixed=_NO_LIFT),
     PeerOption("elevator.lift_every", fixed=_NO_LIFT),
     PeerOption(
@@ -289,7 +280,13 @@ BY_NAME = {option.name: option for option in OPTIONS}
 
 WHOLE_SECTIONS = [option.title for option in OPTIONS if option.field == "*"]
 
-ONLY_OF_RUNS = ("rule.server_draws",)
+ONLY_OF_RUNS = (
+    "rule.server_draws",
+    "rule.hub_choice",
+    "rule.trains_ahead",
+    "elevator.hub_score",
+    "elevator.hub_margin",
+)
 """Options in these sections that a Peer does not take."""
 
 
