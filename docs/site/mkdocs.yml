@@ -34,6 +34,7 @@ nav:
       - Privacy: docs/privacy.md
       - Your model: docs/models.md
       - Your algorithm: docs/extending.md
+      - Change HEAL: docs/changing-heal.md
       - Reports: docs/analysis.md
       - Clusters: docs/clusters.md
       - Many ranks: docs/scale.md

@@ -39,7 +39,7 @@ BASE = {
     "evaluation.every_s": 60.0,
     "results.audit": "off",
 }
-ATTACK = "sign_flip"
+ATTACK = "poison"
 
 
 class WithLiars(Elevator):

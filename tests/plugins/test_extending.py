@@ -26,7 +26,8 @@ EXAMPLES = ROOT / "docs" / "examples"
 MISTAKES = SUPPORT / "extensions"
 CONFIGURATIONS = sorted(path.stem for path in EXAMPLES.glob("*.toml") if path.stem != "suite")
 DOCS = "".join(
-    (ROOT / "docs" / f"{name}.md").read_text() for name in ("extending", "data", "models")
+    (ROOT / "docs" / f"{name}.md").read_text()
+    for name in ("extending", "changing-heal", "data", "models")
 )
 
 # Options that the runs have in common. All results are audited.
@@ -165,8 +166,9 @@ def blocks(language: str) -> list[str]:
     return re.findall(rf"^```{language}\n(.*?)^```$", DOCS, re.MULTILINE | re.DOTALL)
 
 
-def test_the_page_quotes_its_example_of_a_rule_unchanged():
-    assert (EXAMPLES / "pull.py").read_text() in blocks("python")
+@pytest.mark.parametrize("name", ["pull", "veterans", "nearest", "q_fedavg"])
+def test_the_pages_quote_their_examples_unchanged(name):
+    assert (EXAMPLES / f"{name}.py").read_text() in blocks("python")
 
 
 def test_the_pages_link_to_each_example():
