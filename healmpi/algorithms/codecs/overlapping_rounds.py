@@ -4,15 +4,70 @@ A client then sends its next model while an answer is still on its way to it. So
 names is one behind the one that it will have, and each answer would repeat the last one's changes.
 The hub therefore assumes that its last answer arrives. If that is lost, the client cannot read the
 next one either, and falls two versions behind. The hub then sends all changes that it has missed.
+
+A server, or a hub without a group, keeps its global models as it has computed them, while its
+clients get them rounded. It reads a client's changes as changes of the computed model. That model
+thus has all updates, and its difference from the rounded one is what is left to send. Otherwise the
+hub would take its own rounding errors for updates, two rounds after it has made them. With `topk`
+these errors then build up.
 """
+
+from collections.abc import Callable, Sequence
+from typing import Any
 
 import numpy as np
 
+from healmpi.algorithms.codecs.codec import carries_model
 from healmpi.algorithms.codecs.common_model import CommonModel, Memory
+from healmpi.algorithms.codecs.steps import StepFormat
+from healmpi.messages import Message, numbered, values_in, with_values
+from healmpi.node import Action
 
 
 class ForOverlappingRounds(CommonModel):
     """Sends a client the changes since the last answer to it."""
+
+    def __init__(
+        self,
+        size: int,
+        step_format: StepFormat,
+        model_of: Callable[[int], np.ndarray | None],
+        buffers: int = 0,
+    ):
+        super().__init__(size, step_format, model_of, buffers)
+        # hub -> checksum of a version that it has rounded alone -> the model before the rounding
+        self._unrounded: dict[int, dict[int, np.ndarray]] = {}
+
+    def forget(self, node: int) -> None:
+        super().forget(node)
+        self._unrounded.pop(node, None)
+
+    def state(self) -> Any:
+        return {"memories": super().state(), "unrounded": dict(self._unrounded)}
+
+    def restore(self, state: Any) -> None:
+        super().restore(state["memories"])
+        self._unrounded = dict(state["unrounded"])
+
+    # Sending.
+
+    def encode(self, node: int, actions: Sequence[Action]) -> list[Action]:
+        memory = self._memory(node)
+        before = memory.computed
+        packed = super().encode(node, actions)
+        if memory.computed is not before:
+            self._keep_unrounded(node, memory)
+        return packed
+
+    def _keep_unrounded(self, hub: int, memory: Memory) -> None:
+        """Keep the model that a hub has just computed, unless its group has rounded it already."""
+        known = {check for check, _, _ in memory.versions}
+        older = self._unrounded.get(hub, {})
+        kept = {check: model for check, model in older.items() if check in known}
+        check, rounded, _ = memory.versions[-1]
+        if memory.computed is not None and memory.computed is not rounded:
+            kept[check] = memory.computed
+        self._unrounded[hub] = kept
 
     def _version_of(self, memory: Memory, client: int) -> int:
         named = memory.asked.get(client, -1)
@@ -24,6 +79,32 @@ class ForOverlappingRounds(CommonModel):
 
     def _has_closed(self, memory: Memory, model: np.ndarray) -> None:
         memory.computed = model
+        memory.left = None  # the next computed model contains it
         known = {check for check, _, _ in memory.versions}
         memory.asked = {client: at for client, at in memory.asked.items() if at in known}
         memory.answered = {client: at for client, at in memory.answered.items() if at in known}
+
+    # Receiving.
+
+    def decode(self, node: int, messages: Sequence[Message]) -> list[Message]:
+        decode = super().decode
+        if not self._unrounded.get(node):
+            return decode(node, messages)
+        # One by one, since two models of a client can refer to different versions.
+        return [self._without_rounding(node, *decode(node, [message])) for message in messages]
+
+    def _without_rounding(self, hub: int, message: Message) -> Message:
+        """Return an unpacked message as if its client had got the global model without rounding."""
+        if not carries_model(message) or numbered(message.kind).serves:
+            return message
+        memory = self._memory(hub)
+        check = memory.asked.get(message.source, -1)
+        place = memory.find(check)
+        if place < 0 or check not in self._unrounded[hub]:
+            return message
+        _, rounded, _ = memory.versions[place]
+        weights = slice(self._weights)
+        model = values_in(message).copy()
+        model[weights] += self._unrounded[hub][check][weights] - rounded[weights]
+        model.flags.writeable = False
+        return with_values(message, model)
