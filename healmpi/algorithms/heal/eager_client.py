@@ -14,8 +14,8 @@ An update is thus computed one round early. To make up for that, a training begi
 the next global model: see `GlobalModels.guess`. The idea is that of eager updates, see algorithms/eager.py.
 
 If a model or its answer is lost, the answer to the next model ends the wait for both. If no answer
-comes in time, the client keeps the update, and sends it again with the next one. Until its first
-answer it has no global model, and waits for each answer like any client.
+comes in time, the client keeps the update, and sends it again with the next one. Until it is
+answered again, and before its first answer, it waits for each answer like any client.
 """
 
 from typing import ClassVar
@@ -41,13 +41,14 @@ class EagerClient(Client):
     """A client that trains and sends again before it has its answer."""
 
     unsaved: ClassVar[frozenset[str]] = frozenset(
-        ("_under_way", "_kept", "_answered_at", "_has_trained")
+        ("_under_way", "_kept", "_most", "_answered_at", "_has_trained")
     )
 
     def __init__(self, rule: RuleWithHubs, setup: Setup, variant: Variant, recorder: Recorder):
         super().__init__(rule, setup, variant, recorder)
         self._under_way: dict[int, Sent] = {}  # by the cycle of their messages, the oldest first
         self._kept: np.ndarray | None = None  # the sum of the updates that no hub has answered
+        self._most = UNDER_WAY  # the number of models under way at which it waits
         self._answered_at = 0  # the tick in which its last global model was sent
         self._has_trained = False  # whether the node's model is not a global one, but its own
 
@@ -126,6 +127,7 @@ class EagerClient(Client):
         self._global_models.add(answer.number, model)
         self._answered_at = answer.tick
         self._kept = None
+        self._most = UNDER_WAY
         self._forget_answered(answer)
         if rule.phase is not Phase.TRAINING:
             rule.model = model
@@ -155,7 +157,7 @@ class EagerClient(Client):
 
     def _wait_or_go_on(self) -> None:
         rule = self._rule
-        if len(self._under_way) < UNDER_WAY:
+        if len(self._under_way) < self._most:
             rule.phase = Phase.IDLE
             rule.wake = NEVER
         else:
@@ -178,13 +180,11 @@ class EagerClient(Client):
 
     def _give_up(self, tick: int) -> None:
         """Stop waiting for the models whose time is over, or whose hubs were replaced."""
-        self._keep_updates(
-            [
-                cycle
-                for cycle, (hub, due, _) in self._under_way.items()
-                if due <= tick or self._are_gone({hub})
-            ]
-        )
+        sent = self._under_way
+        if any(due <= tick for _, due, _ in sent.values()):
+            self._most = 1  # so that the updates of a node that is cut off build on each other
+            self._keep_updates([*sent])
+        self._keep_updates([cycle for cycle, (hub, _, _) in sent.items() if self._are_gone({hub})])
 
     def end_round(self) -> None:
         """Forget the models under way, and continue from the last global model as a hub."""

@@ -5,7 +5,7 @@ it sends the update added to the last one that it knows, its *base*, and names t
 moves the model from that base to its own newest global model. Without this, each average would fall
 back to the global model before the last.
 
-Hubs that have averaged together give their global model the same name, so a client can change its
+Hubs that have averaged in a group give their global model the same name, so a client can change its
 hub. A model whose base the hub does not know is averaged as it is, like any model in HEAL.
 """
 

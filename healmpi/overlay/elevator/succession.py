@@ -20,6 +20,7 @@ one seat.
 import heapq
 import struct
 from collections.abc import Callable, Collection, Sequence
+from numbers import Real
 from typing import ClassVar
 
 from healmpi.node.hubs import Candidate
@@ -72,14 +73,16 @@ class Succession(Stateful):
         self.handovers: dict[int, int] = {}
 
     def begin_cycle(self, cycle: int) -> None:
-        """Compute the node's score. Raises Misuse if it is negative or NaN."""
+        """Compute the node's score. Raises Misuse unless it is a number of at least 0."""
         self._uptime = self._uptime + 1 if self._last_cycle == cycle - 1 else 0
         self._last_cycle = cycle
         self.handovers = {}
         score = self._hub_score(self._itself._replace(cycle=cycle, uptime=self._uptime))
-        if not score >= 0:
+        if not (isinstance(score, Real) and score >= 0):
             node = self._itself.id
-            raise Misuse(f"hub_score returned {score!r} for node {node}; expected at least 0")
+            raise Misuse(
+                f"hub_score returned {score!r} for node {node}; expected a number of at least 0"
+            )
         self.number = number_of(abs(score))  # -0.0 would have a negative number
 
     def choose_successor(self, hubs: Sequence[int]) -> None:

@@ -88,7 +88,6 @@ SHORTER = (
     ),
     (r"drawn_healing\.py 500", "drawn_healing.py 3"),
     (r"benchmarks/periods\.py 60", "benchmarks/periods.py 1 6"),
-    (r"benchmarks/(hub_races|lying_candidates)\.py \d+", r"benchmarks/\1.py 1"),
     (r"suite claim ", "suite claim --only 'equal-*-none-s[12]' "),
     (r"suite S (?!.*--list)", "suite S --only 'spambase-heal-*' "),
     (r"run( jobs/main\.toml.*)? -o (first|eight|seed2)\.h5", r"run\1 --set run.cycles=10 -o \2.h5"),
