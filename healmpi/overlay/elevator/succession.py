@@ -23,6 +23,8 @@ from collections.abc import Callable, Collection, Sequence
 from numbers import Real
 from typing import ClassVar
 
+import numpy as np
+
 from healmpi.node.hubs import Candidate
 from healmpi.settings import Misuse
 from healmpi.state import Stateful
@@ -78,12 +80,12 @@ class Succession(Stateful):
         self._last_cycle = cycle
         self.handovers = {}
         score = self._hub_score(self._itself._replace(cycle=cycle, uptime=self._uptime))
-        if not (isinstance(score, Real) and score >= 0):
+        if not (isinstance(score, Real | np.bool_) and score >= 0):
             node = self._itself.id
             raise Misuse(
                 f"hub_score returned {score!r} for node {node}; expected a number of at least 0"
             )
-        self.number = number_of(abs(score))  # -0.0 would have a negative number
+        self.number = number_of(abs(float(score)))  # -0.0 would have a negative number
 
     def choose_successor(self, hubs: Sequence[int]) -> None:
         """Decide whether the node gives its seat away. hubs: those that it has just selected."""
