@@ -14,9 +14,11 @@ from typing import Any, NamedTuple
 from healmpi.algorithms.allreduce.rule import AllReduce
 from healmpi.algorithms.codecs.changes import CODECS
 from healmpi.algorithms.codecs.codec import INT2, INT4, TOPK
+from healmpi.algorithms.heal.settings import AT_RANDOM
 from healmpi.algorithms.heal_fast.rule import HealFast
 from healmpi.config.protocol.catalogue import ALGORITHMS, CUSTOM, RULES, TOPOLOGIES
 from healmpi.config.protocol.sections import PROTOCOL_SECTIONS, REALTIME
+from healmpi.overlay.elevator.node import NO_SCORE
 from healmpi.settings import UsageError
 
 Table = Mapping[str, Any]
@@ -251,6 +253,10 @@ OPTIONS = (
         "rule.hubs_train", default=True, fixed=Fixed(True, "your loop trains whatever its role")
     ),
     PeerOption("rule.participation", fixed=Fixed(1.0, "all peers take part")),
+    # A peer cannot change these three, see ONLY_OF_RUNS.
+    PeerOption("rule.hub_choice", default=AT_RANDOM),
+    PeerOption("rule.trains_ahead", default=False),
+    PeerOption("elevator.hub_score", default=NO_SCORE),
     PeerOption("elevator.lift_cycle", fixed=_NO_LIFT),
     PeerOption("elevator.lift_every", fixed=_NO_LIFT),
     PeerOption(
@@ -274,7 +280,13 @@ BY_NAME = {option.name: option for option in OPTIONS}
 
 WHOLE_SECTIONS = [option.title for option in OPTIONS if option.field == "*"]
 
-ONLY_OF_RUNS = ("rule.server_draws",)
+ONLY_OF_RUNS = (
+    "rule.server_draws",
+    "rule.hub_choice",
+    "rule.trains_ahead",
+    "elevator.hub_score",
+    "elevator.hub_margin",
+)
 """Options in these sections that a Peer does not take."""
 
 
