@@ -3,7 +3,8 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from healmpi.algorithms.codecs.codec import exact_floats, floats_sent
+from healmpi.algorithms.codecs.codec import NONE, exact_floats, floats_of_rounded_model, floats_sent
+from healmpi.algorithms.heal.settings import may_overlap
 from healmpi.config.catalogue import Chosen
 from healmpi.config.configuration import Config
 from healmpi.node import HUBS
@@ -13,7 +14,8 @@ from healmpi.state import record
 class Load(NamedTuple):
     """What a node sends and trains on.
 
-    - whole: floats that are sent as a model, without a codec; timeouts among hubs allow for them
+    - whole: floats that are sent as a model, without a codec; timeouts among hubs allow for them.
+      If rounds overlap, the floats of a rounded model
     - usual, largest: the same with the codec of the run
     - samples: samples of an average node in one training
     - of_nodes: the same for each node
@@ -63,6 +65,11 @@ def load_of(
     samples = chosen.learner.samples_of_job(round(sum(sizes) / len(sizes))) if sizes else 0
     of_nodes = [chosen.learner.samples_of_job(size) for size in sizes]
     traffic = rehearsed.traffic or _receivers(chosen) * vectors * largest
+    overlaps = chosen.self_timed and may_overlap(chosen.rule_settings, chosen.has_ledger)
+    if overlaps and config.rule.codec != NONE:
+        # No answer and no group then has more than a rounded model, see codecs/named_versions.py.
+        rounded = floats_of_rounded_model(config.rule.codec, each, exact)
+        return Load(rounded, usual, rounded, samples, of_nodes, model_size, traffic)
     if rehearsed.most:
         return Load(whole, rehearsed.most, rehearsed.most, samples, of_nodes, model_size, traffic)
     handover = model_size if whole < model_size else 0

@@ -12,10 +12,10 @@ from healmpi.algorithms.averaging import Counts
 from healmpi.algorithms.codecs.codec import FEW_BITS, NONE, TOPK, Codec
 from healmpi.algorithms.codecs.common_model import CommonModel
 from healmpi.algorithms.codecs.drawn_clients import ForDrawnClients
-from healmpi.algorithms.codecs.overlapping_rounds import ForOverlappingRounds
+from healmpi.algorithms.codecs.named_versions import WithNamedVersions
 from healmpi.algorithms.codecs.steps import LargestChanges, RoundedChanges, StepFormat
 from healmpi.algorithms.codecs.whole_models import rounding
-from healmpi.algorithms.heal.settings import rounds_overlap
+from healmpi.algorithms.heal.settings import may_overlap
 from healmpi.algorithms.participation import Draw
 from healmpi.config.configuration import Config
 from healmpi.config.sections import COMMON, REALTIME
@@ -89,8 +89,9 @@ class Population:
             return rounding(settings.codec, size, buffers, vectors)
         chosen = self._config.chosen
         kind = ForDrawnClients if chosen.server_draws else CommonModel
-        if rounds_overlap(chosen.rule_settings, self._transport.clock.pace, chosen.has_ledger):
-            kind = ForOverlappingRounds
+        is_self_timed = self._transport.clock.pace.self_timed
+        if is_self_timed and may_overlap(chosen.rule_settings, chosen.has_ledger):
+            kind = WithNamedVersions
         return kind(size, step_format, lambda node: self.nodes[node].model, buffers)
 
     def unpacked(self, node: int, event: Event) -> Event:

@@ -108,6 +108,13 @@ def floats_sent(
     return usual, usual
 
 
+def floats_of_rounded_model(codec: str, size: int, exact: int = 0) -> int:
+    """Length of a whole model that a codec has packed, in floats. The arguments are as above."""
+    if codec in (BF16, TOPK):
+        return words_of_bfloat16(size)
+    return words_of_int8(size - exact) + exact
+
+
 def carries_model(action: Action) -> bool:
     """Whether an action is a message with a vector that is packed."""
     return (

@@ -136,19 +136,28 @@ class Memory(Stateful):
         places = [place for place, one in enumerate(self.versions) if one[0] == check]
         return places[-1] if places else -1
 
+    def steps_since(self, check: int) -> list[np.ndarray] | None:
+        """The packed changes from a version to the newest one; None if any of them is unknown."""
+        place = self.find(check)
+        steps = [step for _, _, step in self.versions[place + 1 :]]
+        known = [step for step in steps if step is not None]
+        return known if place >= 0 and len(known) == len(steps) else None
+
     def take(
         self,
         model: np.ndarray,
         step: np.ndarray | None = None,
         whole: np.ndarray | None = None,
         settled: bool = True,
+        name: int | None = None,
     ) -> None:
         """Adopt a global model as the newest version.
 
         - step: packed changes since the previous version
         - whole, settled: new values of the attributes with these names
+        - name: the checksum of the version that the model stands for, if that is not its own
         """
-        check = checksum(model)
+        check = checksum(model) if name is None else name
         if not self.versions or self.versions[-1][0] != check:
             self.versions = [*self.versions[1 - VERSIONS :], (check, model, step)]
         self.whole, self.settled = whole, settled
@@ -325,12 +334,8 @@ class CommonModel(Codec):
         model = memory.versions[-1][1]
         if memory.whole is not None:
             return self._smaller(joined(WHOLE, [memory.whole]), model)
-        place = memory.find(since)
-        steps = [step for _, _, step in memory.versions[place + 1 :]]
-        known = [step for step in steps if step is not None]
-        if place < 0 or len(known) < len(steps):
-            return model
-        return self._smaller(joined(since, known), model)
+        steps = memory.steps_since(since)
+        return model if steps is None else self._smaller(joined(since, steps), model)
 
     # Groups of hubs.
 
@@ -402,7 +407,7 @@ class CommonModel(Codec):
         elif not serves and len(packed) == self._size:
             memory.asked.pop(message.source, None)
         elif not serves:
-            memory.asked[message.source] = _check_of(packed) % WHOLE
+            memory.asked[message.source] = check_of(packed) % WHOLE
 
     def _is_settled(self, payload: np.ndarray) -> bool:
         """Whether all hubs have the global model of this message, see `Memory.settled`."""
@@ -410,7 +415,7 @@ class CommonModel(Codec):
 
     def _is_whole(self, payload: np.ndarray) -> bool:
         """Whether a message has a packed whole model."""
-        return len(payload) != self._size and _check_of(payload) >= WHOLE
+        return len(payload) != self._size and check_of(payload) >= WHOLE
 
     def _read(self, memory: Memory, message: Message) -> np.ndarray | None:
         """Return the model of a message; None if it refers to an unknown version."""
@@ -420,7 +425,7 @@ class CommonModel(Codec):
             return payload
         if self._is_whole(payload):
             return self._unpacked(message, None, lambda packed: self._unpack_whole(packed[1:]))
-        place = memory.find(_check_of(payload))
+        place = memory.find(check_of(payload))
         if place < 0:
             return None
         before = memory.versions[place][1]
@@ -452,5 +457,6 @@ def _with_model(message: Message, model: np.ndarray | None) -> Message:
     return message._replace(payload=None) if model is None else with_values(message, model)
 
 
-def _check_of(packed: np.ndarray) -> int:
+def check_of(packed: np.ndarray) -> int:
+    """The first word of a packed message."""
     return int(packed.view(np.uint32)[0])

@@ -90,7 +90,7 @@ class Client(Part):
         rule = self._rule
         chosen = self._choose_hubs()
         # No hub waits for a newcomer, which needs the global model and a training first.
-        is_new = vector is None and rule.updated_in is None
+        is_new = vector is None and (rule.updated_in is None or rule.global_models is not None)
         rule.overlay.note_chosen(() if is_new else chosen)
         self._asked = frozenset(chosen)
         self._has_sent = vector is not None

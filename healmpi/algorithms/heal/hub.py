@@ -14,7 +14,7 @@ begin together: if `clock.phases` is 'common', and the period covers a round and
 steps.
 
 If clients keep their hubs (`hub_choice`), the overlay tells a hub who they are. In self-timed rounds
-it then waits only for these and its own training, except in its first round. eager_hub.py has the
+it then waits only for these and its own training. eager_hub.py has the
 hub of `trains_ahead`.
 
 With `participation`, Elevator's hubs do not know who will contact them, so they wait until their
@@ -49,11 +49,12 @@ class Hub(Part):
     """
 
     unsaved: ClassVar[frozenset[str]] = frozenset(
-        ("_begun", "_models", "_late", "_take", "_is_training")
+        ("_begun", "_models", "_late", "_take", "_is_training", "_has_heard_clients")
     )
     not_owned: ClassVar[frozenset[str]] = frozenset(("_take",))
 
     _is_training = False  # whether it has begun a training in this round
+    _has_heard_clients = False  # whether the overlay's list of its clients can be trusted yet
 
     def __init__(
         self,
@@ -110,7 +111,7 @@ class Hub(Part):
         quorum = rule.settings.quorum
         if quorum == 1.0 and self._waits_for_own_model() and rule.node not in self._models:
             return False
-        if self._knows_clients() and self._usual:
+        if self._knows_clients() and self._has_heard_clients:
             clients = rule.overlay.clients() or set()
             return quorum > 0.0 and len(self._models.keys() & clients) >= quorum * len(clients)
         if quorum == 1.0 and rule.pace.hubs_change:
@@ -124,6 +125,11 @@ class Hub(Part):
         models = sum(message.payload is not None for message in self._models.values()) - own
         requests = heard - models
         return quorum * (self._usual - requests) <= models
+
+    def note_overlay_step(self) -> None:
+        """Note that the overlay has ended a step. Clients that have sent have named their hub in it."""
+        if self._knows_clients():
+            self._has_heard_clients |= bool(self._models.keys() - {self._rule.node})
 
     def _knows_clients(self) -> bool:
         """Whether the overlay tells the hub whom to wait for, and a shorter wait gains time."""
@@ -171,6 +177,7 @@ class Hub(Part):
         self._models = {}
         self._late = {}
         self._usual = 0
+        self._has_heard_clients = False
         self.agreement.forget_group()
         if self._rule.weighing is not None:
             self._rule.weighing.keep_only(())
@@ -236,6 +243,7 @@ class Hub(Part):
                 self._models[model.source] = model._replace(payload=SPENT)
 
         rule.phase = Phase.AGREEING
+        self._has_heard_clients = True  # also if it has none
         if self._trains_on or self._begins_with_all():
             behind = rule.pace.start_lag or rule.pace.lag
             hubs.latest = self._begun + behind + self.collecting_time()

@@ -40,8 +40,8 @@ from healmpi.algorithms.heal.settings import (
     HealSettings,
     check_learner,
     check_samples,
+    may_overlap,
     resolved,
-    rounds_overlap,
     usual_weight,
 )
 from healmpi.algorithms.heal.takeover import LatestModel
@@ -111,7 +111,7 @@ class Heal(RuleWithHubs):
         self.trains_as_hub = setup.settings.hubs_train
         if setup.joins and setup.settings.newcomers_ask:
             self._requests = MOST_REQUESTS
-        if rounds_overlap(setup.settings, setup.pace, setup.has_ledger):
+        if setup.pace.self_timed and may_overlap(setup.settings, setup.has_ledger):
             self.global_models = GlobalModels(setup.buffers)
         weighs = self.weighs_clients()
         most = LARGEST_CODE if weighs else self.largest_weight(setup.settings, setup.nodes)
@@ -182,6 +182,8 @@ class Heal(RuleWithHubs):
         self._requests = self._requests - 1 if asks else 0
         is_back = self._is_back
         self._is_back = False
+        # Where rounds overlap, the hubs cannot move a model from before a crash to their newest one.
+        asks = asks or (is_back and self.global_models is not None)
         if self.overlay.is_hub():
             self._as_client.end_round()
             trains = self.settings.hubs_train and not (self.busy or asks)
@@ -235,6 +237,7 @@ class Heal(RuleWithHubs):
     def restart(self) -> None:
         self._is_back = True
         self._as_hub.agreement.forget_group()
+        self.overlay.note_chosen(())
 
     def hand_over(self) -> tuple[np.ndarray, int]:
         model, number = super().hand_over()
@@ -263,6 +266,7 @@ class Heal(RuleWithHubs):
         self._as_hub.agreement.set_pace(pace)
 
     def waits_in_vain(self) -> bool:
+        self._as_hub.note_overlay_step()
         role = self._as_client if self.phase is Phase.AWAITING else self._as_hub
         return role.waits_in_vain()
 

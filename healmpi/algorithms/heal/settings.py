@@ -17,7 +17,6 @@ from healmpi.algorithms.outer_optimizers import (
 )
 from healmpi.algorithms.participation import check_fanout, fanout_option, participation_option
 from healmpi.node import HUBS, Setup
-from healmpi.node.pace import Pace
 from healmpi.settings import Section, option
 
 DEFAULT_ATTEMPTS = 3
@@ -224,13 +223,13 @@ def trains_on(setup: Setup) -> bool:
     return setup.settings.trains_on and not setup.pace.in_step
 
 
-def rounds_overlap(settings: Any, pace: Pace, has_ledger: bool) -> bool:
-    """Whether these are HEAL's settings, and `trains_ahead` is set and has an effect.
+def may_overlap(settings: Any, has_ledger: bool) -> bool:
+    """Whether these are HEAL's settings, and `trains_ahead` has an effect in self-timed rounds.
 
     A ledger rules it out, since a hub would average other models than those that were signed.
     """
     is_set = isinstance(settings, HealSettings) and settings.trains_ahead
-    return is_set and pace.self_timed and can_overlap(settings) and not has_ledger
+    return is_set and can_overlap(settings) and not has_ledger
 
 
 def can_overlap(settings: HealSettings) -> bool:

@@ -294,7 +294,9 @@ class ChosenProtocol:
     @property
     def kinds(self) -> tuple[Kind, ...]:
         """Kinds of messages that this run sends, in the order in which results list them."""
-        asks = self.participation < 1.0 or getattr(self.rule_settings, "newcomers_ask", False)
+        asks = self.participation < 1.0 or any(
+            getattr(self.rule_settings, name, False) for name in ("newcomers_ask", "trains_ahead")
+        )
         kinds = [*self.topology.sent_kinds, *self.rule.kinds]
         if self.rule.needs == HUBS and asks:
             kinds.append(MODEL_REQUEST)
