@@ -322,11 +322,7 @@ class Agreement(HubAveraging):
         rest: list[Message] = []
         for message in messages:
             kind = message.kind
-            if (
-                kind == GROUP_PROPOSE
-                and self.phase is AttemptPhase.ELECTING
-                and message.source not in self._contradictory
-            ):
+            if kind == GROUP_PROPOSE and self._may_promise(message.source):
                 offers.append(message)
             elif message.number <= WITNESS and kind == GROUP_PROMISE:
                 actions += self._compare(message)
@@ -346,6 +342,12 @@ class Agreement(HubAveraging):
         if offers:
             actions.append(self._promise(tick, min(offers, key=lambda offer: offer.source)))
         return actions if self._pace.in_step else actions + self._answer(tick, rest)
+
+    def _may_promise(self, coordinator: int) -> bool:
+        """Whether the hub takes a proposal. A further one of its coordinator voids its promise."""
+        is_again = self.phase is AttemptPhase.PROMISED and coordinator == self._coordinator
+        is_free = self.phase is AttemptPhase.ELECTING or (is_again and self._pace.self_timed)
+        return is_free and coordinator not in self._contradictory
 
     def _answer(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Handle ASKED and REFUSED, which occur only if hubs can be ready at different times."""
@@ -376,7 +378,8 @@ class Agreement(HubAveraging):
         if self.phase is AttemptPhase.ELECTING:
             return is_replaced or self._are_replaced([self._coordinator])
         if self.phase is AttemptPhase.PROMISED:
-            return self._are_replaced([self._coordinator])
+            is_left_out = is_replaced and self._pace.self_timed  # see `_commit`
+            return is_left_out or self._are_replaced([self._coordinator])
         if self.phase is AttemptPhase.BROKEN and self._group is not None:
             return any(self._are_replaced([hub]) for hub in self._group.members)
         return False
@@ -443,6 +446,13 @@ class Agreement(HubAveraging):
 
     def _commit(self, tick: int) -> list[Action]:
         """Coordinator: form the group of all hubs that have promised."""
+        if self._pace.self_timed:
+            # A promise can be many cycles old. If its hub has crashed since, all would wait for it.
+            self._promises = {
+                hub: weight
+                for hub, weight in self._promises.items()
+                if not self._are_replaced([hub])
+            }
         if not self._promises:
             return self._without_others("solo")
         weight_of = {**self._promises, self._node: self._weight}

@@ -40,6 +40,12 @@ from healmpi.messages import MODEL, Message, message_of, to_each
 from healmpi.node import NEVER, Action, GroupAbandoned, GroupAveraged, Setup, Train, Trained
 from healmpi.node.pace import Pace
 
+STEPS_TO_HEAR = 2
+"""A new hub knows its clients so many steps of the overlay after its first model.
+
+Clients name their hub once they have sent to it, and the first step may have begun before that.
+"""
+
 
 class Hub(Part):
     """A node in the rounds in which it is a hub or server.
@@ -49,12 +55,12 @@ class Hub(Part):
     """
 
     unsaved: ClassVar[frozenset[str]] = frozenset(
-        ("_begun", "_models", "_late", "_take", "_is_training", "_has_heard_clients")
+        ("_begun", "_models", "_late", "_take", "_is_training", "_steps_heard")
     )
     not_owned: ClassVar[frozenset[str]] = frozenset(("_take",))
 
     _is_training = False  # whether it has begun a training in this round
-    _has_heard_clients = False  # whether the overlay's list of its clients can be trusted yet
+    _steps_heard = 0  # steps of the overlay since its first model as a hub
 
     def __init__(
         self,
@@ -111,7 +117,7 @@ class Hub(Part):
         quorum = rule.settings.quorum
         if quorum == 1.0 and self._waits_for_own_model() and rule.node not in self._models:
             return False
-        if self._knows_clients() and self._has_heard_clients:
+        if self._knows_clients() and self._steps_heard >= STEPS_TO_HEAR:
             clients = rule.overlay.clients() or set()
             return quorum > 0.0 and len(self._models.keys() & clients) >= quorum * len(clients)
         if quorum == 1.0 and rule.pace.hubs_change:
@@ -127,9 +133,9 @@ class Hub(Part):
         return quorum * (self._usual - requests) <= models
 
     def note_overlay_step(self) -> None:
-        """Note that the overlay has ended a step. Clients that have sent have named their hub in it."""
-        if self._knows_clients():
-            self._has_heard_clients |= bool(self._models.keys() - {self._rule.node})
+        """Count a step of the overlay, if a first model has arrived."""
+        if self._knows_clients() and (self._models or self._steps_heard):
+            self._steps_heard += 1
 
     def _knows_clients(self) -> bool:
         """Whether the overlay tells the hub whom to wait for, and a shorter wait gains time."""
@@ -177,7 +183,7 @@ class Hub(Part):
         self._models = {}
         self._late = {}
         self._usual = 0
-        self._has_heard_clients = False
+        self._steps_heard = 0
         self.agreement.forget_group()
         if self._rule.weighing is not None:
             self._rule.weighing.keep_only(())
@@ -243,7 +249,8 @@ class Hub(Part):
                 self._models[model.source] = model._replace(payload=SPENT)
 
         rule.phase = Phase.AGREEING
-        self._has_heard_clients = True  # also if it has none
+        if self._knows_clients():
+            self._steps_heard = STEPS_TO_HEAR
         if self._trains_on or self._begins_with_all():
             behind = rule.pace.start_lag or rule.pace.lag
             hubs.latest = self._begun + behind + self.collecting_time()
