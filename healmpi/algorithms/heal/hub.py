@@ -49,11 +49,12 @@ class Hub(Part):
     """
 
     unsaved: ClassVar[frozenset[str]] = frozenset(
-        ("_begun", "_models", "_late", "_take", "_is_training")
+        ("_begun", "_models", "_late", "_take", "_is_training", "weighing")
     )
-    not_owned: ClassVar[frozenset[str]] = frozenset(("_take",))
+    not_owned: ClassVar[frozenset[str]] = frozenset(("_take", "weighing"))
 
     _is_training = False  # whether it has begun a training in this round
+    weighing: Weighing | None = None  # set by a rule that has its own `client_weight`
 
     def __init__(
         self,
@@ -172,8 +173,8 @@ class Hub(Part):
         self._late = {}
         self._usual = 0
         self.agreement.forget_group()
-        if self._rule.weighing is not None:
-            self._rule.weighing.keep_only(())
+        if self.weighing is not None:
+            self.weighing.keep_only(())
 
     def collect(self, tick: int, message: Message) -> list[Action]:
         """Store a client's model or request.
@@ -217,11 +218,11 @@ class Hub(Part):
         rule = self._rule
         hubs = self.agreement
         models = [model for _, model in sorted(self._models.items()) if model.payload is not None]
-        if rule.weighing is None:
+        if self.weighing is None:
             weights = [min(model.number, HEAVIEST) or 1 for model in models]
             total = None
         else:
-            models, weights, total = self._weigh(rule.weighing, models)
+            models, weights, total = self._weigh(self.weighing, models)
         average, accepted = rule.average.sift([model.payload for model in models], weights)
         if len(accepted) < len(models):
             models = [models[place] for place in accepted]
@@ -285,8 +286,7 @@ class Hub(Part):
 
     def _number(self) -> int:
         """Return the `number` of the hub's answers."""
-        weighing = self._rule.weighing
-        return 0 if weighing is None else NAMES * weighing.version
+        return 0 if self.weighing is None else NAMES * self.weighing.version
 
     def _keep(self, tick: int, result: np.ndarray, own: Message | None) -> None:
         """Continue from the global model. own: the hub's model of this round, if it has trained."""
@@ -298,8 +298,8 @@ class Hub(Part):
             rule.model = own.payload  # a step towards its own model does not make a global model
         else:
             self._take(result)
-        if rule.weighing is not None:
-            rule.weighing.note_global_model()
+        if self.weighing is not None:
+            self.weighing.note_global_model()
         if not only_own:
             rule.record_update(tick, self._cycle, models)
             if own is not None:

@@ -1,11 +1,9 @@
 """What HEAL's client and hub share: the hub's answer, the phases of a round, and the node's rule."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Sequence
 from enum import Enum, auto
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 from healmpi.algorithms.heal.global_models import GlobalModels
 from healmpi.algorithms.heal.settings import AT_RANDOM, HealSettings, usual_weight
@@ -13,9 +11,6 @@ from healmpi.messages import CLIENTS, kind
 from healmpi.node import Rule
 from healmpi.node.hubs import Contribution, KnownHub
 from healmpi.state import Stateful
-
-if TYPE_CHECKING:
-    from healmpi.algorithms.heal.weights import Weighing
 
 GLOBAL_MODEL = kind("global_model", carries_model=True, serves=CLIENTS)
 """The global model of a hub or server, for a client. Without a payload: there will be none.
@@ -50,8 +45,8 @@ class RuleWithHubs(Rule):
     global_models: GlobalModels | None = None
     """The node's last global models, if its rounds overlap."""
 
-    weighing: Weighing | None = None
-    """What the node needs if the rule has its own `client_weight`."""
+    def training_begins(self) -> None:
+        """Note that the node begins a training, in either role."""
 
     def client_weight(self, client: Contribution) -> float:
         """Return the weight of a model in the global one: a finite number >= 0, of any scale.

@@ -105,6 +105,9 @@ class Heal(RuleWithHubs):
     _latest: LatestModel | None = None
     """The node's last global model, if the server draws its clients."""
 
+    _weighing: Weighing | None = None
+    """What the node needs if the rule has its own `client_weight`."""
+
     def __init__(self, setup: Setup):
         super().__init__(setup)
         self.phase = Phase.IDLE
@@ -122,7 +125,8 @@ class Heal(RuleWithHubs):
         )
         self._as_client, self._as_hub = self._roles(setup, self._among_hubs(setup, most))
         if weighs:
-            self.weighing = Weighing(self, setup.samples, self._latest)
+            self._weighing = Weighing(self, setup.samples, self._latest)
+            self._as_hub.weighing = self._weighing
             self._as_hub.agreement.has_codes = True
 
     def _roles(self, setup: Setup, among_hubs: HubAveraging) -> tuple[Client, Hub]:
@@ -189,12 +193,16 @@ class Heal(RuleWithHubs):
         self._as_hub.resign()
         return self._as_client.begin(tick, asks)
 
+    def training_begins(self) -> None:
+        if self._weighing is not None:
+            self._weighing.begin_training()
+
     def trained(self, event: Trained) -> list[Action]:
         role = self._as_client if self.phase is Phase.TRAINING else self._as_hub
-        if self.weighing is None:
+        if self._weighing is None:
             return role.trained(event)
-        self.weighing.trained(event)
-        return self.weighing.with_facts(role.trained(event))
+        self._weighing.trained(event)
+        return self._weighing.with_facts(role.trained(event))
 
     def receive(self, tick: int, messages: Sequence[Message]) -> list[Action]:
         """Handle messages. Those of other cycles and unexpected ones have no effect."""
@@ -207,8 +215,8 @@ class Heal(RuleWithHubs):
                 continue
             if message.kind == MODEL or message.kind == MODEL_REQUEST:
                 actions += hub.collect(tick, message)
-            elif message.kind == CONTRIBUTION and self.weighing is not None:
-                actions += hub.collect(tick, self.weighing.as_model(message))
+            elif message.kind == CONTRIBUTION and self._weighing is not None:
+                actions += hub.collect(tick, self._weighing.as_model(message))
             elif message.kind == GLOBAL_MODEL or message.kind == STANDBY_MODEL:
                 actions += client.receive(tick, message)
             else:
@@ -219,7 +227,7 @@ class Heal(RuleWithHubs):
             client.finish(tick)
         if of_hubs:
             actions += hub.receive(tick, of_hubs)
-        return actions if self.weighing is None else self.weighing.with_facts(actions)
+        return actions if self._weighing is None else self._weighing.with_facts(actions)
 
     def alarm(self, tick: int) -> list[Action]:
         if self.phase is Phase.AWAITING:
@@ -238,22 +246,22 @@ class Heal(RuleWithHubs):
 
     def hand_over(self) -> tuple[np.ndarray, int]:
         model, number = super().hand_over()
-        return model, number if self.weighing is None else self.weighing.version
+        return model, number if self._weighing is None else self._weighing.version
 
     def adopt(self, model: np.ndarray, number: int) -> None:
         self.model = model
         self._requests = 0
         self._is_back = True
         self._variant.adopt(model)
-        if self.weighing is not None:
-            self.weighing.adopt(number)
+        if self._weighing is not None:
+            self._weighing.adopt(number)
 
     def record_update(
         self, tick: int, cycle: int, messages: Iterable[Message], model: np.ndarray | None = None
     ) -> None:
-        if self.weighing is not None:
+        if self._weighing is not None:
             messages = tuple(messages)
-            self.weighing.note_answers(messages)
+            self._weighing.note_answers(messages)
         super().record_update(tick, cycle, messages, model)
 
     # Durations, in ticks.

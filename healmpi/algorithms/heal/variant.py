@@ -22,8 +22,7 @@ class Variant(Part):
 
     def train(self, model: np.ndarray) -> Train:
         """Return the action that trains this model."""
-        if self._rule.weighing is not None:
-            self._rule.weighing.begin_training()
+        self._rule.training_begins()
         return Train(model)
 
     def to_send(self, event: Trained) -> np.ndarray:

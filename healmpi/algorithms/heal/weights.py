@@ -11,27 +11,23 @@ a hub knows is the highest of its own and those of the contributions, and its ne
 the one after. A server that draws its clients has exact versions, see takeover.py.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 import sys
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
 from healmpi.algorithms.averaging import is_finite
 from healmpi.algorithms.heal.global_models import NAMES
 from healmpi.algorithms.heal.roles import GLOBAL_MODEL, Part, RuleWithHubs
+from healmpi.algorithms.heal.takeover import LatestModel
 from healmpi.algorithms.real_weights import as_integers, code_of
 from healmpi.messages import MODEL, Message, values_in
 from healmpi.node import Action, Trained
 from healmpi.node.hubs import CONTRIBUTION, SAMPLES_SHIFT, Contribution
 from healmpi.settings import Misuse
-
-if TYPE_CHECKING:
-    from healmpi.algorithms.heal.takeover import LatestModel
 
 APPENDED = struct.Struct("<IdIq")
 """The ids at the end of a CONTRIBUTION: steps, loss, version, and the `number` of the MODEL."""
