@@ -313,7 +313,9 @@ HOMONYMS = {
     "heal": ("analysis/", "healmpi/config/protocol/sections.py"),
     "complete": ("healmpi/results/", "analysis/"),
     "elevator": (
+        "analysis/healmpi_analysis/inherited_options.py",
         "analysis/healmpi_analysis/published/",
+        "analysis/healmpi_analysis/study/options.py",
         "healmpi/config/protocol/checks.py",
         "healmpi/overlay/elevator/node.py",
     ),

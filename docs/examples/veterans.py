@@ -5,7 +5,7 @@ Where some machines fail often and others rarely, the hubs then fail rarely.
 
 from dataclasses import dataclass
 
-from healmpi.overlay.elevator import Elevator, ElevatorSettings
+from healmpi.overlay.elevator import Elevator
 from healmpi.settings import option
 
 
@@ -13,7 +13,7 @@ class Veterans(Elevator):
     """A node that has just joined or restarted has the lowest score."""
 
     @dataclass(frozen=True, slots=True)
-    class Settings(ElevatorSettings):
+    class Settings(Elevator.Settings):
         """Elevator's options, and one more."""
 
         least_mbit: float = option(10.0, "A node with a slower uplink is no candidate.", low=0.0)

@@ -391,7 +391,7 @@ GROUP_COLUMNS = _in_parts(
     Column("coordinator", "i4", _REPORT, "node", 0, "the member that formed the group"),
     Column("outcome", "i1", _REPORT, "index", 0, "index into the attribute `outcomes`"),
     Column("reused", "i1", _REPORT, "bool", 0, "whether the group of the previous round was reused"),
-    Column("weight", "i4", _REPORT, "1", 0, "weight of the reporting member's average"),
+    Column("weight", "i4", _REPORT, "1", 0, "weight of the reporting member's average; with a custom client_weight, the upper 32 bits of that float64"),
     Column("seconds", "f8", _REPORT, "s", 0.0, "wall time that the reporting member spent on the attempt"),
     Column("size", "i4", _REPORT, "node", 0, "number of members"),
 )  # fmt: skip

@@ -9,11 +9,9 @@ Hubs that have averaged in a group give their global model the same name, so a c
 hub. A model whose base the hub does not know is averaged as it is, like any model in HEAL.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import numpy as np
 
@@ -21,9 +19,6 @@ from healmpi.algorithms.averaging import with_buffers
 from healmpi.algorithms.heal.settings import HEAVIEST
 from healmpi.messages import Message
 from healmpi.state import Stateful
-
-if TYPE_CHECKING:
-    from healmpi.algorithms.heal.variant import Variant
 
 KEPT = 3
 """Number of global models that a node keeps. A base is one round old, or two if a model is late."""
@@ -38,6 +33,15 @@ An outer optimizer's momentum builds up any overshoot, so with one the node expe
 
 NAMES = HEAVIEST + 1
 """Names are below this, and 0 means none. A MODEL's `number` is NAMES * name + weight."""
+
+
+class Stepping(Protocol):
+    """What becomes of a hub's average, see variant.py."""
+
+    @property
+    def takes_steps(self) -> bool: ...
+
+    def expected_step(self, average: np.ndarray) -> np.ndarray: ...
 
 
 def name_for(*numbers: int) -> int:
@@ -73,7 +77,7 @@ class GlobalModels(Stateful):
         result.flags.writeable = False
         return with_buffers(result, trained[len(trained) - self._buffers :])
 
-    def guess(self, updates: Sequence[np.ndarray], variant: Variant) -> np.ndarray:
+    def guess(self, updates: Sequence[np.ndarray], variant: Stepping) -> np.ndarray:
         """Return the likely global model once these updates of the node have entered it."""
         model = newest = self._by_name[self.name]
         share = 1 if variant.takes_steps else OWN_SHARE

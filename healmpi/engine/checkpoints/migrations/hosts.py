@@ -320,6 +320,8 @@ def _from_8(host: State, run: Run) -> State:
             state["own"] = {"_is_due": False, "_link_free": 0} | own
         elif {"backward", "_unanswered"} <= own.keys():  # Elevator
             own |= dict.fromkeys(("healing", "succession", "guidance"))
+            if "_counted" in own:  # in the middle of a cycle
+                own["_contacted_at"] = 0
         elif {"entries", "_rng", "size"} <= own.keys():  # Newscast
             own["search"] = None
         elif _is_fedbuff(state) and (first_cycle := own.pop("_whole_from", 0)):
