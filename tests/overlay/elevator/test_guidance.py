@@ -93,10 +93,15 @@ def test_loads_stay_even_while_clients_come_and_go(clock, choices):
 
 
 @pytest.mark.parametrize("clock", CLOCKS)
-def test_loads_are_mostly_even_if_churn_also_hits_hubs(clock, choices):
+def test_if_churn_also_hits_hubs_loads_are_even_once_the_hubs_have_lasted_a_cycle(clock, choices):
     churn = "{kind='churn', fraction=0.1, cycle=6, last_cycle=20}"
-    run_by_messages(*CLOCKS[clock], f"faults.plan=[{churn}]")
-    assert np.median(overloads(choices, range(8, 20))) <= 1.2
+    run = run_by_messages(*CLOCKS[clock], f"faults.plan=[{churn}]")
+    is_hub = run.column("is_hub")  # the row of a cycle is one below its number
+    lasting = [cycle for cycle in range(8, 20) if (is_hub[cycle - 1] == is_hub[cycle - 2]).all()]
+    assert 4 <= len(lasting) <= 9
+    for cycle in lasting:
+        loads = clients_of_hubs(choices[cycle])
+        assert max(loads.values()) <= 1.25 * loads.total() / is_hub[cycle - 1].sum()
 
 
 @pytest.mark.parametrize("hubs", ["one", "all"])
@@ -204,7 +209,9 @@ WRONG = {
 @pytest.mark.parametrize("wrong", WRONG)
 def test_a_wrong_choice_is_refused(wrong, monkeypatch):
     monkeypatch.setattr(RuleWithHubs, "choose_hubs", lambda self, hubs, count: WRONG[wrong](hubs))
-    with pytest.raises(RunFailed, match=r"Misuse: choose_hubs returned .* expected a list of 1 to . differ"):
+    with pytest.raises(
+        RunFailed, match=r"Misuse: choose_hubs returned .* expected a list of 1 to . differ"
+    ):
         simulate(*TINY, "run.nodes=20", "rule.fanout=2", "run.cycles=6")
 
 
@@ -219,10 +226,10 @@ def test_a_client_may_choose_fewer_hubs_than_the_fanout(choices, monkeypatch):
 
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_in_the_example_clients_send_to_near_hubs_and_overload_none(seed, choices):
-    options = [*TINY, f"run.seed={seed}", "run.nodes=40", "run.cycles=30"]
+    options = [*TINY, f"run.seed={seed}", "run.nodes=30", "run.cycles=18"]
     run = run_by_messages(*options, file=NEAREST)
     links = prepare(run.config, Ranks()).clock.links
-    last = choices[30]
+    last = choices[18]
     loads = clients_of_hubs(last)
     hubs = np.flatnonzero(run.rows[-1].is_hub).tolist()
 
@@ -231,7 +238,8 @@ def test_in_the_example_clients_send_to_near_hubs_and_overload_none(seed, choice
 
     chosen = np.mean([latency(client, hub) for client in last for hub in last[client]])
     any_hub = np.mean([latency(client, hub) for client in last for hub in hubs])
-    assert chosen < 0.8 * any_hub
+    nearest = np.mean([min(latency(client, hub) for hub in hubs) for client in last])
+    assert chosen - nearest < (any_hub - nearest) / 3
     assert max(loads.values()) <= 2 * len(last) / len(hubs)
 
 

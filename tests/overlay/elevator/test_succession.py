@@ -175,7 +175,9 @@ def test_a_liar_gets_exactly_one_seat(clock):
 @pytest.mark.parametrize("score", [-1, -1e-9, math.nan, None, "3", (1, 2), 1j, np.ones(2)])
 def test_a_score_that_is_no_number_of_at_least_0_is_refused(score, monkeypatch):
     monkeypatch.setattr(Elevator, "hub_score", lambda self, node: score)
-    with pytest.raises(RunFailed, match=r"Misuse: hub_score returned .* for node 0; expected a number of at"):
+    with pytest.raises(
+        RunFailed, match=r"Misuse: hub_score returned .* for node 0; expected a number of at"
+    ):
         simulate(*TINY, "elevator.hub_score=link", "run.cycles=2")
 
 
@@ -267,7 +269,9 @@ SCORES = {
     "link": [*TINY, "elevator.hub_score=link"],
     "unequal": [*TINY, "elevator.hub_score=link"],
     "unequal, all asked": [
-        *TINY, "elevator.hub_score=link", "elevator.backward_contacts=neighbours"
+        *TINY,
+        "elevator.hub_score=link",
+        "elevator.backward_contacts=neighbours",
     ],
 }
 
