@@ -79,6 +79,19 @@ def test_all_hubs_have_equally_many_clients_which_stay(clock, choices):
         assert choices[cycle] == choices[8]
 
 
+def test_loads_are_even_if_links_limit_the_rounds_and_phases_are_random(choices):
+    phones = ["clock.kind=simulated", "network.profile=phones", "network.model_mb=0.3"]
+    race = ["run.nodes=100", "run.seconds=12", "clock.phases=random", "evaluation.every_s=1000"]
+    run = run_by_messages(*TINY, *phones, *race)
+    last: dict[int, set[int]] = {}  # a round lasts several cycles
+    for cycle in sorted(choices):
+        last |= choices[cycle]
+    is_hub = run.rows[-1].is_hub
+    loads = clients_of_hubs({node: hubs for node, hubs in last.items() if not is_hub[node]})
+    assert len(loads) == 5
+    assert max(loads.values()) <= 1.2 * loads.total() / 5
+
+
 @pytest.mark.parametrize("clock", CLOCKS)
 def test_clients_that_choose_at_random_overload_a_hub(clock, choices):
     run_by_messages(*CLOCKS[clock], "rule.hub_choice=random")
