@@ -66,6 +66,7 @@ class FaultInjector:
         # Victims of this cycle whose ranks are killed, with kind and point of the crash.
         self._killed = list[tuple[int, str, str]]()
         boundary.attackers.hubs_of = lambda node: population.nodes[node].overlay.hubs()
+        boundary.attackers.base_of = population.base_of_updates
         boundary.attackers.topology = population.topology
 
     def kill_ranks_with(self, killer: RankKiller) -> None:

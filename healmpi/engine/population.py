@@ -226,6 +226,11 @@ class Population:
             region=clock.links.region_name(node),
         )
 
+    def base_of_updates(self, node: int) -> np.ndarray | None:
+        """Return the `Rule.base_of_updates` of a node of this rank."""
+        rule = self.nodes[node].rule
+        return None if rule is None else rule.base_of_updates()
+
     def standing(self) -> list[Node]:
         """The nodes that have not crashed and are not away, by ascending id."""
         isolated = self._transport.isolated

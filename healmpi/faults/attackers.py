@@ -30,6 +30,7 @@ class Attackers:
 
     - id_at: returns the id by which other nodes and behaviours know a node, see node_ids.py
     - hubs_of: returns the ids that a node of this rank considers hubs
+    - base_of: returns the `Rule.base_of_updates` of a node of this rank
     - topology: the topology of the run
     """
 
@@ -37,6 +38,7 @@ class Attackers:
         self._seed = seed
         self._id_at = id_at
         self.hubs_of: Callable[[int], Sequence[int]] = lambda node: ()
+        self.base_of: Callable[[int], np.ndarray | None] = lambda node: None
         self.topology: Any = None
         self._behaviours: dict[int, list[Behaviour]] = {}
         # Groups of the run that use the models of others; the same on all ranks.
@@ -92,12 +94,15 @@ class Attackers:
         """Return the actions that take effect instead of the node's own."""
         if node in self._behaviours:
             for one in self._behaviours[node]:
+                if isinstance(one, ModelAttack):
+                    one.trace.set_origin(self.base_of(node))
                 if one.attacking:
                     actions = one(actions)
                 else:
                     one.watch(actions)
         elif self._traces_honest:
             trace = self._traces.get(node) or self._traces.setdefault(node, Trace())
+            trace.set_origin(self.base_of(node))
             for action in actions:
                 trace.record(action)
         return actions

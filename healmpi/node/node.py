@@ -121,6 +121,7 @@ class Node(Stateful):
     def restart(self) -> None:
         """End the round in which the node has crashed. Called after `restore`."""
         self.wake = NEVER
+        self.overlay.restart()
         if self.rule is not None:
             self.rule.wake = NEVER
             self.rule.restart()

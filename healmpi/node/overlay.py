@@ -47,6 +47,9 @@ class Overlay(Stateful):
         """Take a view in which live nodes replace dead ones. Only `healmpi.Peer` calls this."""
         self.view = tuple(view)  # type: ignore[misc]  # subclasses have the slot
 
+    def restart(self) -> None:
+        """Called when the node restarts from its state after a crash."""
+
     def set_byzantine(self, byzantine: bool) -> None:
         """Called when a Byzantine behaviour starts (True) or stops (False) altering messages.
 

@@ -343,6 +343,13 @@ class Rule(NumberRecorder):
         The round that was under way has ended, and `unsaved` attributes have their initial values.
         """
 
+    def base_of_updates(self) -> np.ndarray | None:
+        """Return the model to which the node adds an update that it sends, for attacks on updates.
+
+        None: the model with which the training began.
+        """
+        return None
+
     def hand_over(self) -> tuple[np.ndarray, int]:
         """Return a model for a node that has lost its state, and a number for its `adopt`."""
         if self._lineage is None:

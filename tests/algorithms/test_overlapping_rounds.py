@@ -346,6 +346,21 @@ def test_an_attack_has_its_effect_and_a_median_resists_it(algorithm, behaviour):
     assert defended < (unharmed + guessing) / 2
 
 
+@BOTH
+def test_an_attacker_reverses_just_the_update_of_its_training(
+    algorithm, monkeypatch, global_models
+):
+    attacker = a_client(simulate(*algorithm, *SHORT))
+    # Each node's training adds 1 to a weight of its own.
+    train_by(monkeypatch, lambda job: np.eye(1, 3010, job.node, np.float32)[0])
+    attack = [f"faults.byzantine_nodes=[{attacker}]", "faults.byzantine_behaviour=sign_flip"]
+    run = simulate(*algorithm, *SHORT, *attack, "faults.byzantine_strength=3")
+    hub = next(node for node in run.nodes.values() if node.is_hub)
+    before, after = global_models[hub.rule.global_models][-2:]
+    expected = np.where(np.arange(8) == attacker, -3 / 8, 1 / 8)
+    assert (after - before)[:8] == pytest.approx(expected, abs=1e-4)
+
+
 # With other parts of healmpi.
 
 

@@ -251,6 +251,9 @@ class Heal(RuleWithHubs):
         model, number = super().hand_over()
         return model, number if self._weighing is None else self._weighing.version
 
+    def base_of_updates(self) -> np.ndarray | None:
+        return None if self.global_models is None else self.global_models.newest
+
     def adopt(self, model: np.ndarray, number: int) -> None:
         self.model = model
         self._requests = 0

@@ -71,6 +71,14 @@ class Trace(Stateful):
             earlier_targets = self.sent[2] if same and self.sent else ()
             self.sent = vector, origin, (*earlier_targets, action.target)
 
+    def set_origin(self, model: np.ndarray | None) -> None:
+        """Measure the next update from this model, and not from where its training began.
+
+        None changes nothing.
+        """
+        if model is not None:
+            self._start = model
+
     def origin(self, vector: np.ndarray) -> np.ndarray | None:
         """Return the model with which the training of `vector` began; None: none has been seen.
 

@@ -270,6 +270,10 @@ class ElevatorNode(Overlay):
         self.lifts = not byzantine
         super().set_byzantine(byzantine)
 
+    def restart(self) -> None:
+        if self.succession is not None:
+            self.succession.restart()
+
     def set_view(self, view: Sequence[int]) -> None:
         """Keep the order of the ids that remain, and the node's own place among the hubs."""
         kept = [peer for peer in self.view if peer == self.node or peer in view]

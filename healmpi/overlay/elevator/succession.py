@@ -74,6 +74,10 @@ class Succession(Stateful):
         self.successor = NOBODY
         self.handovers: dict[int, int] = {}
 
+    def restart(self) -> None:
+        """Count the uptime anew, even if the node has missed no cycle."""
+        self._last_cycle = None
+
     def begin_cycle(self, cycle: int) -> None:
         """Compute the node's score. Raises Misuse unless it is a number of at least 0."""
         self._uptime = self._uptime + 1 if self._last_cycle == cycle - 1 else 0

@@ -202,9 +202,10 @@ def test_own_scores_are_refused_in_the_published_overlay():
     [
         ("restart_after=2", {1: 0, 2: 1, 3: 2, 6: 0, 7: 1}),
         ("restart_after=2, restart_from='ask'", {1: 0, 2: 1, 3: 2, 6: 0, 7: 1}),
+        ("restart_after=1, point='after_send'", {1: 0, 2: 1, 3: 2, 4: 3, 5: 0, 6: 1, 7: 2}),
         ("kind='churn'", {1: 0, 2: 1, 3: 2, 4: 0, 5: 1, 6: 2, 7: 3}),
     ],
-    ids=["restart", "restart without state", "churn"],
+    ids=["restart", "restart without state", "restart at once", "churn"],
 )
 def test_uptime_counts_the_cycles_since_a_node_has_come(fault, uptimes, clock, candidates):
     plan = f"faults.plan=[{{cycle=4, nodes=[7], {fault}}}]"
