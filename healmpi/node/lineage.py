@@ -33,8 +33,8 @@ class Lineage(Configured):
     """
 
     __slots__ = (
-        *("_average", "_counts_steps", "_holds_average", "_open", "_updated_in"),
-        *("averaged_at", "steps_kept", "steps_trained", "used"),
+        *("_average", "_counts_steps", "_holds_average", "_open", "_sends_apart"),
+        *("_updated_in", "averaged_at", "steps_kept", "steps_trained", "used"),
     )
 
     def __init__(self, counts_steps: bool = True):
@@ -43,6 +43,7 @@ class Lineage(Configured):
         self._holds_average = False
         self._updated_in: int | None = None  # the last value of `Rule.updated_in` that was seen
         self._open: list[Training] = []
+        self._sends_apart = False  # see `sent_apart`
         self.averaged_at: int | None = None
         self.used: list[tuple[int, int]] = []
         self.steps_trained = self.steps_kept = 0
@@ -96,9 +97,24 @@ class Lineage(Configured):
         """From this tick on, the node's model contains none of its trainings so far."""
         self._open = [(ended, min(until, tick), steps) for ended, until, steps in self._open]
 
+    def sent_apart(self, tick: int, with_earlier: bool) -> None:
+        """The node sends its last training in this tick, and in no later model, as if rounds overlap.
+
+        with_earlier: the model also has the earlier trainings that have not been kept
+        """
+        self._sends_apart = True
+        if with_earlier:
+            self._open = [(ended, STILL, steps) for ended, _, steps in self._open]
+        self.discarded(tick + 1)
+
     @property
     def steps_open(self) -> int:
-        """The steps of the node's last training, if it is the only one that can still be kept."""
+        """The steps of the node's last training, if it is the only one that can still be kept.
+
+        If rounds overlap, two trainings can be under way.
+        """
+        if self._sends_apart:
+            return sum(steps for _, _, steps in self._open[-2:])
         held = [steps for _, until, steps in self._open[-2:] if until == STILL]
         return held[0] if len(held) == 1 else 0
 
@@ -107,10 +123,10 @@ class Lineage(Configured):
     def saved(self) -> Any:
         """The state between two cycles, as plain data."""
         average = self._average, self._holds_average, self._updated_in, self.averaged_at
-        return average, self._open
+        return average, self._open, self._sends_apart
 
     def resume(self, saved: Any) -> None:
         """Restore what `saved` returned."""
-        average, trainings = saved
+        average, trainings, self._sends_apart = saved
         self._average, self._holds_average, self._updated_in, self.averaged_at = average
         self._open = trainings

@@ -422,6 +422,11 @@ class Rule(NumberRecorder):
         if self._lineage is not None:
             self._lineage.discarded(tick)
 
+    def record_sent_apart(self, tick: int, with_earlier: bool = False) -> None:
+        """Record that only the model of this tick has the last training, see `Lineage.sent_apart`."""
+        if self._lineage is not None:
+            self._lineage.sent_apart(tick, with_earlier)
+
     def record_update(
         self, tick: int, cycle: int, messages: Iterable[Message], model: np.ndarray | None = None
     ) -> None:

@@ -303,7 +303,7 @@ CYCLE_COLUMNS = _in_parts(
     Column("steps_kept", "i4", _NODE, "step", -1,
         "steps of the node, of this or earlier cycles, that entered a common model in the cycle; -1: not counted"),
     Column("steps_open", "i4", _NODE, "step", -1,
-        "steps of the node's last training, if its model has no others that are not yet in a common model; -1: not counted"),
+        "steps of the node's last training, if its model has no others that are not yet in a common model; of its last two if rounds overlap; -1: not counted"),
     Column("private_steps", "i4", _NODE, "step", -1,
         "noisy steps of the trainings that the node began in the cycle, one a training with the unit 'node'; -1: not counted"),
     Column("sampling_rate", "f4", _NODE, "1", np.nan, "probability that a sample is in one of the `private_steps`; 1 with the unit 'node'"),

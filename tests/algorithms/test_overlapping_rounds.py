@@ -275,9 +275,9 @@ def test_no_queue_grows(algorithm, more):
 def test_nearly_all_steps_are_kept_unless_messages_are_lost(algorithm, tmp_path):
     race = [*algorithm, *SHORT, "run.seconds=90", "data.features=4"]
     (tmp_path / "lossy").mkdir()
-    assert 0.93 <= figures(race, tmp_path)["kept_share"] <= 1
+    assert 0.98 <= figures(race, tmp_path)["kept_share"] <= 1
     # With loss, hubs also miss each other, and whole rounds of their clients go unanswered.
-    assert 0.6 <= figures([*race, "network.loss=0.05"], tmp_path / "lossy")["kept_share"] <= 0.97
+    assert 0.8 <= figures([*race, "network.loss=0.05"], tmp_path / "lossy")["kept_share"] <= 0.97
 
 
 # Faults.

@@ -34,6 +34,7 @@ from healmpi.algorithms.heal.variant import Variant
 from healmpi.algorithms.participation import MODEL_REQUEST
 from healmpi.messages import MODEL, Message, to_each
 from healmpi.node import NEVER, Action, Setup, Trained
+from healmpi.node.hubs import KnownHub
 from healmpi.settings import Misuse
 
 NOTHING: tuple[int, frozenset[int]] = (0, frozenset())
@@ -110,7 +111,9 @@ class Client(Part):
         hubs = rule.overlay.known_hubs()
         count = min(rule.settings.fanout, len(hubs))
         chosen = rule.choose_hubs(hubs, count) if hubs else []
-        is_list = isinstance(chosen, Sequence) and all(hub in hubs for hub in chosen)
+        is_list = isinstance(chosen, Sequence) and all(
+            isinstance(hub, KnownHub) and hub in hubs for hub in chosen
+        )
         if hubs and not (is_list and 1 <= len(set(chosen)) == len(chosen) <= count):
             raise Misuse(
                 f"choose_hubs returned {chosen!r} for node {rule.node}; expected a list of 1 to "

@@ -15,7 +15,8 @@ the next global model: see `GlobalModels.guess`. The idea is that of eager updat
 
 If a model or its answer is lost, the answer to the next model ends the wait for both. If no answer
 comes in time, the client keeps the update, and sends it again with the next one. Until it is
-answered again, and before its first answer, it waits for each answer like any client.
+answered again, and before its first answer, it waits for each answer like any client. If only the
+answer was lost, that update counts twice.
 """
 
 from typing import ClassVar
@@ -85,6 +86,7 @@ class EagerClient(Client):
         if self._base is None:
             return super().trained(event)
         update = event.model - self._start
+        rule.record_sent_apart(event.tick, with_earlier=self._kept is not None)
         if self._kept is not None:
             update += self._kept
             self._kept = None
@@ -94,7 +96,6 @@ class EagerClient(Client):
         self._begun = event.tick
         self._give_up(event.tick)
         messages = self._send(event.tick, vector)
-        rule.record_discarded(event.tick + 1)
         for hub in self._asked:
             self._under_way[self._cycle] = hub, rule.wake + rule.pace.lag, update
         self._wait_or_go_on()

@@ -4,7 +4,8 @@
     close       not before the last answers have left; then move all models to the newest global one
 
 The hub's own training runs a round ahead too: the round does not wait for it, and a model that is
-ready too late counts in the next one.
+ready too late counts in the next one. Only one model of each node waits for the next round, so in
+the rare case that two arrive while the hub averages, the first update is lost.
 """
 
 from collections.abc import Callable
@@ -89,7 +90,7 @@ class EagerHub(Hub):
         rule.trains_as_hub = event.tick - begun > rule.pace.work
         vector = self._global_models.moved(base, event.model - start, event.model)
         own = self._own_message(event.tick, vector)._replace(number=NAMES * name + self._weight)
-        rule.record_discarded(event.tick + 1)
+        rule.record_sent_apart(event.tick)
         return self.collect(event.tick, own) if rule.overlay.is_hub() else []
 
     def resign(self) -> None:

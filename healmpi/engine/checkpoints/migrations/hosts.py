@@ -332,6 +332,9 @@ def _from_8(host: State, run: Run) -> State:
         timing: State = {"rehearsed": 0, "begun": (host["tick"] // run.cycles, True)}
         host = timing | host
     population = {"newcomers": {}, "lineages": {}} | host["population"]
+    # No node has sent its trainings apart.
+    lineages = {node: (*saved, False) for node, saved in population["lineages"].items()}
+    population |= {"lineages": lineages}
     return {"restarts": {}, "spent": (0, 0)} | host | {"population": population}
 
 
