@@ -24,7 +24,8 @@ from healmpi.suites import suite_file
 FLAVOURS = ["openmpi", "mpich"]
 EXAMPLES = ROOT / "docs" / "examples"
 MISTAKES = SUPPORT / "extensions"
-CONFIGURATIONS = sorted(path.stem for path in EXAMPLES.glob("*.toml") if path.stem != "suite")
+SUITES = {"suite.toml", "variants.toml"}
+CONFIGURATIONS = sorted(path.stem for path in EXAMPLES.glob("*.toml") if path.name not in SUITES)
 DOCS = "".join(
     (ROOT / "docs" / f"{name}.md").read_text()
     for name in ("extending", "changing-heal", "data", "models")
@@ -176,9 +177,7 @@ def test_the_pages_link_to_each_example():
         (ROOT / "docs" / one).read_text() for one in ("results.md", "peer.md", "sites.md")
     )
     linked = set(re.findall(r"\]\(examples/([^)]+)\)", pages))
-    assert linked == {path.name for path in EXAMPLES.iterdir() if path.suffix == ".py"} | {
-        "suite.toml"
-    }
+    assert linked == {path.name for path in EXAMPLES.iterdir() if path.suffix == ".py"} | SUITES
 
 
 @pytest.mark.parametrize("name", CONFIGURATIONS)
@@ -203,6 +202,12 @@ def test_the_example_of_a_suite_compares_two_topologies(monkeypatch):
     monkeypatch.chdir(ROOT)
     names = [one.name for one in suite_file.load("docs/examples/suite.toml", []).experiments]
     assert names == [f"{links}-s{seed}" for seed in (1, 2, 3) for links in ("ring", "tree")]
+
+
+def test_the_variants_of_heal_share_the_axis_of_its_hubs(monkeypatch):
+    monkeypatch.chdir(ROOT)
+    experiments = suite_file.load("docs/examples/variants.toml", []).experiments
+    assert sorted(one.config.hubs_wanted for one in experiments) == 4 * [3] + 4 * [5]
 
 
 @pytest.mark.parametrize(

@@ -48,6 +48,9 @@ CORRECTED = dict.fromkeys(FAST_RUNS, 7) | {
 SPARED = {"diloco-standby": 12}
 """The same for runs that a correction may concern, but in which its case does not occur."""
 
+SPARED_IN = {("format-8", "heal-diloco-topk")}
+"""Runs of CORRECTED that are spared in one archive. In this one no group averages after the stop."""
+
 
 def contents(archive: Path) -> dict:
     with tarfile.open(archive) as packed:
@@ -84,7 +87,9 @@ def runs(wanted) -> list:
         pytest.param(name, run, marks=[pytest.mark.smoke] if (name, run) in SHORT else [])
         for name, known in STORED.items()
         for run in known["runs"]
-        if wanted(run, known["computation"] < CORRECTED.get(run, 0))
+        if wanted(
+            run, known["computation"] < CORRECTED.get(run, 0) and (name, run) not in SPARED_IN
+        )
     ]
 
 
@@ -242,7 +247,8 @@ def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(
     assert conclusion_of(out)[0] == []
     with h5py.File(out) as file:
         says_so = "computed_differently" in file["provenance"].attrs
-    assert says_so == (STORED[name]["computation"] < SPARED.get(run, 0))
+    is_spared = STORED[name]["computation"] < SPARED.get(run, 0) or (name, run) in SPARED_IN
+    assert says_so == is_spared
     if this_torch == STORED[name]["probe"]:  # on other processors torch gives other last bits
         for table in LEARNT:
             assert found["tables"][table] == stored["tables"][table], table
