@@ -32,12 +32,13 @@ _OF_HEAL = _in_section(
     "rule",
     """fanout weighting delta_ticks group_attempts hubs_train newcomers_ask control_variates
     hub_exchange confirm_commits late quorum trains_on keeps_answers participation outer outer_rate
-    outer_momentum outer_memory outer_decay outer_tau outer_initial outer_correction""",
+    outer_momentum outer_memory outer_decay outer_tau outer_initial outer_correction hub_choice
+    trains_ahead""",
 )
 _OF_ELEVATOR = _in_section(
     "elevator",
     """hub_count backward_limit backward_age backward_contacts counts_itself confirms_hubs
-    lift_cycle lift_every lift_generator misses""",
+    lift_cycle lift_every lift_generator misses hub_score hub_margin""",
 )
 _ANCESTORS = (
     _Ancestor("rule.options", ("delta_ticks", "group_attempts"), _OF_HEAL),

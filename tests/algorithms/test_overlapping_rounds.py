@@ -268,7 +268,8 @@ def test_no_queue_grows(algorithm, more):
     )
     pending = np.cumsum(sent - received - dropped)
     assert len(pending) >= 40
-    assert 7 < pending.max() <= 3 * 7  # two for each client, and one that it has given up
+    assert 7 < pending.max() <= 4 * 7  # two for each client, and two that it has given up
+    assert pending[-len(pending) // 4 :].min() <= 2 * 7
 
 
 @BOTH
