@@ -11,24 +11,31 @@ from __future__ import annotations
 import collections
 import csv
 import json
+import math
 import statistics
 import sys
 from collections.abc import Collection, Iterator
 from pathlib import Path
 
-from contest_times import DOCS, PAGE, PEER_TABLE, RUN_TABLE, named_races, table_in
+from contest_times import DOCS, PAGE, PEER_TABLE, RATIO_TABLE, RUN_TABLE, named_races, table_in
 from healmpi_analysis import metrics, ratios
 from healmpi_analysis.records import read_record
 
 RUNS = DOCS / "contest-runs.csv"
-RIVAL = "butterfly"
 ALL_RACES = "all"
-LEAST_SEEDS = {RUN_TABLE: 6, PEER_TABLE: 1}
+LEAST_SEEDS = {RUN_TABLE: 6, RATIO_TABLE: 6, PEER_TABLE: 1}
 
-ENTRANTS = {"server": "federated-standby", "default": "peer", "tuned": "peer-tuned"}
-"""By column, where its name is not the entrant's."""
+ENTRANTS = {
+    "fast server": "federated-standby",
+    "server": "equal-standby",
+    "all-reduce": "butterfly",
+    "default": "peer",
+    "tuned": "peer-tuned",
+}
+"""By the name in a column's head, where that is not the entrant's. A ratio's head has two names."""
 
-RATIOS = {"ratio": "heal-fast", "default / all-reduce": "peer", "tuned / all-reduce": "peer-tuned"}
+SIGNS = {ratios.AT_LEAST: ">", ratios.AT_MOST: "<"}
+BOTH_MISS = "both miss"
 
 UNDECIDED = ratios.Ratio(1, "", 0, ratios.Limit(), ratios.Limit())
 
@@ -82,8 +89,10 @@ def time_text(time: ratios.Time) -> str:
 
 
 def ratio_text(ratio: ratios.Ratio, survives_holm: bool) -> str:
-    if ratio.bound == ratios.AT_LEAST:
-        return f">{ratio.value:.2f}"
+    if math.isnan(ratio.value):
+        return BOTH_MISS
+    if ratio.bound:
+        return f"{SIGNS[ratio.bound]}{ratio.value:.2f}"
     text = f"{ratio.value:.2f}"
     if ratio.pairs < ratios.FEWEST_SEEDS:
         return text
@@ -113,12 +122,12 @@ def time_column(entrant: str, cells: Cells) -> dict[str, str]:
     return {race: time_text(mean) for race, mean in means.items()}
 
 
-def ratio_column(entrant: str, cells: Cells, tests: int) -> dict[str, str]:
+def ratio_column(entrant: str, rival: str, cells: Cells, tests: int) -> dict[str, str]:
     """By race. tests: the number of races for Holm's correction, with those that are not stored."""
     duels = {
-        race: ratios.paired(times, cells[RIVAL, race])
+        race: ratios.paired(times, cells[rival, race])
         for (name, race), times in cells.items()
-        if name == entrant and (RIVAL, race) in cells
+        if name == entrant and (rival, race) in cells
     }
     survivals = ratios.holm([*duels.values(), *[UNDECIDED] * (tests - len(duels))])
     texts = {
@@ -136,10 +145,12 @@ def renewed_rows(table: str) -> Iterator[str]:
     }
     rows = rows_of(table)
     for column in next(iter(rows.values())):
-        if column in RATIOS:
-            texts = ratio_column(RATIOS[column], cells, tests=len(rows.keys() - {ALL_RACES}))
+        names = column.partition(" / ")[::2]
+        entrant, rival = (ENTRANTS.get(name, name.strip("`")) for name in names)
+        if rival:
+            texts = ratio_column(entrant, rival, cells, tests=len(rows.keys() - {ALL_RACES}))
         else:
-            texts = time_column(ENTRANTS.get(column, column.strip("`")), cells)
+            texts = time_column(entrant, cells)
         for race in texts.keys() & rows.keys():
             rows[race][column] = texts[race]
     for row in rows.values():
@@ -148,7 +159,7 @@ def renewed_rows(table: str) -> Iterator[str]:
 
 def renewed_page() -> str:
     page = PAGE.read_text(encoding="utf-8")
-    for table in (RUN_TABLE, PEER_TABLE):
+    for table in (RUN_TABLE, RATIO_TABLE, PEER_TABLE):
         text = table_in(page, table)
         page = page.replace(text, "\n".join([*text.splitlines()[:2], *renewed_rows(table)]))
     return page

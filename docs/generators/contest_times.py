@@ -14,15 +14,18 @@ from matplotlib.figure import Figure
 
 DOCS = Path(__file__).resolve().parents[1]
 PAGE = DOCS / "contest.md"
-RUN_TABLE = "| field | faults | `heal-fast` |"
+RUN_TABLE = "| field | faults | `butterfly` |"
+RATIO_TABLE = "| field | faults | `heal+` / server |"
 PEER_TABLE = "| field | faults | default |"
 PICTURE = DOCS / "contest-times.png"
 ENTRANTS = {
-    "`heal-fast`": "heal-fast",
     "`butterfly`": "all-reduce (butterfly)",
-    "server": "server with standbys",
+    "`heal-fast`": "heal-fast",
+    "`heal+`": "heal+",
+    "fast server": "server with 10 Gbit/s",
+    "server": "server with an ordinary link",
+    "`heal`": "heal",
     "`epidemic`": "epidemic learning",
-    "`heal`": "heal, tuned",
 }
 """Column of the table -> name in the picture."""
 
@@ -72,7 +75,7 @@ def description() -> str:
 
 
 def draw() -> Figure:
-    figure = Figure(figsize=(7.5, 2.8), dpi=150, layout="constrained")
+    figure = Figure(figsize=(7.5, 3.4), dpi=150, layout="constrained")
     axes = figure.subplots()
     for bar in map(bar_of, ENTRANTS):
         colour = "#d95f02" if bar.name.startswith("heal") else "#8693a0"
@@ -87,7 +90,7 @@ def draw() -> Figure:
     method = (
         f"Geometric mean of {len(races())} races, whose time limits are the same for all.\n"
         '"More than": some runs missed the target. All are tuned; heal is the published\n'
-        "protocol plus Nesterov momentum, int8 and mostly training during rounds."
+        "protocol plus Nesterov momentum and a codec. Both servers have standbys."
     )
     axes.set_xlabel(method, loc="left", color="0.35", size="small")
     return figure
