@@ -144,13 +144,11 @@ def renewed_rows(table: str) -> Iterator[str]:
         cell: times for cell, times in by_cell(stored()).items() if len(times) >= LEAST_SEEDS[table]
     }
     rows = rows_of(table)
+    tests = len(rows.keys() - {ALL_RACES})
     for column in next(iter(rows.values())):
         names = column.partition(" / ")[::2]
         entrant, rival = (ENTRANTS.get(name, name.strip("`")) for name in names)
-        if rival:
-            texts = ratio_column(entrant, rival, cells, tests=len(rows.keys() - {ALL_RACES}))
-        else:
-            texts = time_column(entrant, cells)
+        texts = ratio_column(entrant, rival, cells, tests) if rival else time_column(entrant, cells)
         for race in texts.keys() & rows.keys():
             rows[race][column] = texts[race]
     for row in rows.values():
