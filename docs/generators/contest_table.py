@@ -23,7 +23,7 @@ from healmpi_analysis.records import read_record
 
 RUNS = DOCS / "contest-runs.csv"
 ALL_RACES = "all"
-LEAST_SEEDS = {RUN_TABLE: 6, RATIO_TABLE: 6, PEER_TABLE: 1}
+LEAST_SEEDS = {RUN_TABLE: 2, RATIO_TABLE: 6, PEER_TABLE: 1}
 
 ENTRANTS = {
     "fast server": "federated-standby",

@@ -228,7 +228,7 @@ def test_the_races_on_uneven_ground_have_their_own_seeds_and_the_tuning_of_their
 def test_in_the_contest_a_miss_counts_alike_for_all_entrants():
     for race, limit_s in (("equal-none", 300), ("thousand-none", 60)):
         entrants = suites.load("contest", only=[f"*-{race}-s302"]).experiments
-        assert [one.config.run.seconds for one in entrants] == 5 * [limit_s]
+        assert [one.config.run.seconds for one in entrants] == 7 * [limit_s]
 
 
 @pytest.mark.parametrize("name", suites.shipped())

@@ -330,7 +330,7 @@ def test_trials_run_on_the_named_value_of_another_axis(tmp_path):
 
 def test_in_the_contest_every_entrant_tunes_its_rate_and_its_steps(tmp_path):
     trials = suites.Trials("contest", (), 1, (), tmp_path)
-    assert len(trials.steps) == 25
+    assert len(trials.steps) == 35
     for steps in trials.steps.values():
         tuned = {option for step in steps for option in step.options}
         assert tuned >= {"learner.learning_rate", "learner.local_steps"}
@@ -338,9 +338,12 @@ def test_in_the_contest_every_entrant_tunes_its_rate_and_its_steps(tmp_path):
 
 def test_in_the_contest_a_choice_ends_its_ladder_only_where_the_option_ends():
     contest = suites.read("contest")
-    limits = {"learner.local_steps": 1, "rule.fanout": 1, "rule.participation": 1, "rule.quorum": 1}
-    limits |= {"learner.momentum": 0, "rule.left_out": 0}
-    assert len(contest["tuned"]) == 25
+    limits = dict.fromkeys(
+        ("learner.local_steps", "rule.fanout", "rule.participation", "rule.quorum"), (1,)
+    )
+    limits |= dict.fromkeys(("learner.momentum", "rule.left_out"), (0,))
+    limits["elevator.hub_count"] = (1, 19)  # a view has 20 ids
+    assert len(contest["tuned"]) == 35
     for entrant, chosen in contest["tuned"].items():
         algorithm, field = entrant.rsplit("-", 1)
         for step in contest["tuning"]["steps"]:
@@ -348,5 +351,5 @@ def test_in_the_contest_a_choice_ends_its_ladder_only_where_the_option_ends():
                 "field", [field]
             ):
                 for option, values in step.items():
-                    if "ladder" in values and chosen[option] != limits.get(option):
+                    if "ladder" in values and chosen[option] not in limits.get(option, ()):
                         assert chosen[option] in values["ladder"][1:-1], (entrant, option)
