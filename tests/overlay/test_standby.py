@@ -243,6 +243,7 @@ def test_a_client_that_was_late_once_still_gets_global_models():
 @pytest.mark.parametrize("algorithm", ["heal+", "heal-diloco"])
 def test_clients_that_train_on_use_late_answers_like_those_of_a_standby(algorithm):
     late = "compute.profile=uniform", plan(partition(2, 3)), "run.seconds=20"
+    late += ("rule.trains_ahead=false",)  # which would take the place of these options
     by_default, kept, dropped = (
         renewed(simulate(*FAR, *late, f"run.algorithm={algorithm}", *more))
         for more in ([], ["rule.keeps_answers=true"], ["rule.keeps_answers=false"])

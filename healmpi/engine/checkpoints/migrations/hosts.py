@@ -333,7 +333,7 @@ def _from_8(host: State, run: Run) -> State:
         host = timing | host
     population = {"newcomers": {}, "lineages": {}} | host["population"]
     # No node has sent its trainings apart.
-    lineages = {node: (*saved, False) for node, saved in population["lineages"].items()}
+    lineages = {node: (*saved[:2], False) for node, saved in population["lineages"].items()}
     population |= {"lineages": lineages}
     return {"restarts": {}, "spent": (0, 0)} | host | {"population": population}
 
