@@ -77,7 +77,7 @@ def description() -> str:
 def draw() -> Figure:
     figure = Figure(figsize=(7.5, 3.4), dpi=150, layout="constrained")
     axes = figure.subplots()
-    for bar in map(bar_of, ENTRANTS):
+    for bar in sorted(map(bar_of, ENTRANTS), key=lambda bar: bar.seconds):
         colour = "#d95f02" if bar.name.startswith("heal") else "#8693a0"
         drawn = axes.barh(bar.name, bar.seconds, height=0.7, color=colour)
         axes.bar_label(drawn, [bar.label], padding=5)

@@ -303,7 +303,8 @@ CYCLE_COLUMNS = _in_parts(
     Column("steps_kept", "i4", _NODE, "step", -1,
         "steps of the node, of this or earlier cycles, that entered a common model in the cycle; -1: not counted"),
     Column("steps_open", "i4", _NODE, "step", -1,
-        "steps of the node's last training, if its model has no others that are not yet in a common model; of its last two if rounds overlap; -1: not counted"),
+        "steps of the node's last training, if its model has no others that are not yet in a common model; "
+        "of its last two if rounds overlap; -1: not counted"),
     Column("private_steps", "i4", _NODE, "step", -1,
         "noisy steps of the trainings that the node began in the cycle, one a training with the unit 'node'; -1: not counted"),
     Column("sampling_rate", "f4", _NODE, "1", np.nan, "probability that a sample is in one of the `private_steps`; 1 with the unit 'node'"),
@@ -391,7 +392,8 @@ GROUP_COLUMNS = _in_parts(
     Column("coordinator", "i4", _REPORT, "node", 0, "the member that formed the group"),
     Column("outcome", "i1", _REPORT, "index", 0, "index into the attribute `outcomes`"),
     Column("reused", "i1", _REPORT, "bool", 0, "whether the group of the previous round was reused"),
-    Column("weight", "i4", _REPORT, "1", 0, "weight of the reporting member's average; with a custom client_weight, the upper 32 bits of that float64"),
+    Column("weight", "i4", _REPORT, "1", 0,
+        "weight of the reporting member's average; with a custom client_weight, the upper 32 bits of that float64"),
     Column("seconds", "f8", _REPORT, "s", 0.0, "wall time that the reporting member spent on the attempt"),
     Column("size", "i4", _REPORT, "node", 0, "number of members"),
 )  # fmt: skip

@@ -33,6 +33,20 @@ def test_a_ratio_of_peers_counts_only_common_seeds_and_shows_a_miss(monkeypatch)
     assert "| | `spot` | >300 | 50 | >3.00 | 0.50 |" in contest_table.renewed_page()
 
 
+def test_a_ratio_is_an_upper_bound_if_the_rival_misses_and_unknown_if_both_do(monkeypatch):
+    time = contest_table.ratios.Time
+    runs = {}
+    for seed in range(6):
+        runs[f"heal+-gpt-none-s{seed}"] = time(75)
+        runs[f"heal+-gpt-spot-s{seed}"] = time(300, is_missed=True)
+        for faults in ("none", "spot"):
+            runs[f"equal-standby-gpt-{faults}-s{seed}"] = time(300, is_missed=True)
+    monkeypatch.setattr(contest_table, "stored", lambda: runs)
+    *_, calm, spot, _ = contest_table.renewed_rows(contest_times.RATIO_TABLE)
+    assert calm.startswith("| `gpt` | none | <0.25 |")
+    assert spot.startswith("| | `spot` | both miss |")
+
+
 def test_a_race_with_more_seeds_weighs_no_more_in_the_mean_of_all(monkeypatch):
     time = contest_table.ratios.Time
     runs = {"peer-gpt-none-s1": time(400), "butterfly-gpt-none-s1": time(100)}
@@ -48,7 +62,8 @@ def test_the_picture_of_the_races_has_all_ratios_of_the_contest():
     with Image.open(contest_races.PICTURE) as picture:
         shown = picture.info["Description"]
     assert shown == contest_races.description(), "run python docs/generators/contest_races.py"
-    coloured = {race.name: race.verdict for race in contest_races.ratios() if race.survives_holm}
+    races = contest_races.ratios("`heal-fast` / all-reduce")
+    coloured = {race.name: race.verdict for race in races if race.survives_holm}
     assert coloured == {"phones, hubs": "loses", "thousand, none": "loses"}
 
 
