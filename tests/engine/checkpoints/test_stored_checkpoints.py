@@ -41,15 +41,14 @@ CORRECTED = dict.fromkeys(FAST_RUNS, 7) | {
     "federated-scaffold": 2,
     "fedbuff-normed": 3,
     "butterfly": 8,
-    "heal-diloco-topk": 12,
 }
 """Runs that a correction concerns, with the first version of the computation that has it."""
 
-SPARED = {"diloco-standby": 12}
+SPARED = {"diloco-standby": 12, "heal-diloco-topk": 12}
 """The same for runs that a correction may concern, but in which its case does not occur."""
 
-SPARED_IN = {("format-8", "heal-diloco-topk")}
-"""Runs of CORRECTED that are spared in one archive. In this one no group averages after the stop."""
+NOT_SPARED = {(f"format-8-with-version-{version}", "heal-diloco-topk") for version in (10, 11)}
+"""Archives in which the case does occur: here a group of hubs averages after the stop."""
 
 
 def contents(archive: Path) -> dict:
@@ -87,9 +86,7 @@ def runs(wanted) -> list:
         pytest.param(name, run, marks=[pytest.mark.smoke] if (name, run) in SHORT else [])
         for name, known in STORED.items()
         for run in known["runs"]
-        if wanted(
-            run, known["computation"] < CORRECTED.get(run, 0) and (name, run) not in SPARED_IN
-        )
+        if wanted(run, known["computation"] < CORRECTED.get(run, 0) or (name, run) in NOT_SPARED)
     ]
 
 
@@ -247,8 +244,7 @@ def test_a_stored_checkpoint_gives_the_numbers_of_an_uninterrupted_run(
     assert conclusion_of(out)[0] == []
     with h5py.File(out) as file:
         says_so = "computed_differently" in file["provenance"].attrs
-    is_spared = STORED[name]["computation"] < SPARED.get(run, 0) or (name, run) in SPARED_IN
-    assert says_so == is_spared
+    assert says_so == (STORED[name]["computation"] < SPARED.get(run, 0))
     if this_torch == STORED[name]["probe"]:  # on other processors torch gives other last bits
         for table in LEARNT:
             assert found["tables"][table] == stored["tables"][table], table
