@@ -25,7 +25,9 @@ class LinkedToItself(Graph):
 
 class Drawn(Graph):
     def links(self, node):
-        return (random.choice([peer for peer in range(self.nodes) if peer != node]),)
+        # With the ring it is connected, so that it is refused only for its random links.
+        step = random.randrange(2, self.nodes)
+        return (node + 1) % self.nodes, (node + step) % self.nodes
 
 
 class NoTicks(Introductions):
