@@ -68,11 +68,9 @@ def train_by(monkeypatch, update_of) -> None:
     monkeypatch.setattr(SerialLearner, "train", train_as_given)
 
 
-@BOTH
-def test_a_round_adds_the_mean_of_one_new_update_of_each_node(
-    algorithm, monkeypatch, global_models
-):
-    trainers = []  # the k-th training adds 1 to the k-th weight
+def mark_trainings(monkeypatch) -> list[int]:
+    """Let the k-th training add 1 to the k-th weight. Returns the list of their nodes."""
+    trainers = []
 
     def update_of(job):
         update = np.zeros_like(job.model)
@@ -81,6 +79,14 @@ def test_a_round_adds_the_mean_of_one_new_update_of_each_node(
         return update
 
     train_by(monkeypatch, update_of)
+    return trainers
+
+
+@BOTH
+def test_a_round_adds_the_mean_of_one_new_update_of_each_node(
+    algorithm, monkeypatch, global_models
+):
+    trainers = mark_trainings(monkeypatch)
     run = simulate(*algorithm, "network.model_mb=2", "run.seconds=60")
     hub = next(node for node in run.nodes.values() if node.is_hub)
     steps = np.diff(global_models[hub.rule.global_models], axis=0)
@@ -196,15 +202,7 @@ def test_a_lost_message_costs_at_most_one_update_and_repeats_none(
     algorithm, kind, monkeypatch, global_models
 ):
     client = a_client(simulate(*algorithm, *SHORT))
-    trainers = []  # the k-th training adds 1 to the k-th weight
-
-    def update_of(job):
-        update = np.zeros_like(job.model)
-        update[len(trainers)] = 1
-        trainers.append(job.node)
-        return update
-
-    train_by(monkeypatch, update_of)
+    trainers = mark_trainings(monkeypatch)
     lose(monkeypatch, kind, client, 6)
     run = simulate(*algorithm, *SHORT, "run.seconds=70")
     hub = next(node for node in run.nodes.values() if node.is_hub)

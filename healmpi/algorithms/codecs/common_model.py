@@ -93,6 +93,7 @@ class Memory(Stateful):
     - entered: the epoch of the group in which this hub is averaging, and its membership there
     - answered, computed: client -> checksum of the last version sent to it; the last global model
       that this hub has computed. See overlapping_rounds.py
+    - unrounded: there, checksum of a version that this hub has rounded alone -> the model before that
     """
 
     rounded_from: int = -1
@@ -100,6 +101,7 @@ class Memory(Stateful):
     entered: tuple[int, Membership] | None = None
     answered: Mapping[int, int] = MappingProxyType({})
     computed: np.ndarray | None = None
+    unrounded: Mapping[int, np.ndarray] = MappingProxyType({})
 
     unsaved: ClassVar[frozenset[str]] = frozenset(("asked",))
     not_owned: ClassVar[frozenset[str]] = frozenset()

@@ -12,62 +12,19 @@ hub would take its own rounding errors for updates, two rounds after it has made
 these errors then build up.
 """
 
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Sequence
 
 import numpy as np
 
 from healmpi.algorithms.codecs.codec import carries_model
 from healmpi.algorithms.codecs.common_model import CommonModel, Memory
-from healmpi.algorithms.codecs.steps import StepFormat
 from healmpi.messages import Message, numbered, values_in, with_values
-from healmpi.node import Action
 
 
 class ForOverlappingRounds(CommonModel):
     """Sends a client the changes since the last answer to it."""
 
-    def __init__(
-        self,
-        size: int,
-        step_format: StepFormat,
-        model_of: Callable[[int], np.ndarray | None],
-        buffers: int = 0,
-    ):
-        super().__init__(size, step_format, model_of, buffers)
-        # hub -> checksum of a version that it has rounded alone -> the model before the rounding
-        self._unrounded: dict[int, dict[int, np.ndarray]] = {}
-
-    def forget(self, node: int) -> None:
-        super().forget(node)
-        self._unrounded.pop(node, None)
-
-    def state(self) -> Any:
-        return {"memories": super().state(), "unrounded": dict(self._unrounded)}
-
-    def restore(self, state: Any) -> None:
-        super().restore(state["memories"])
-        self._unrounded = dict(state["unrounded"])
-
     # Sending.
-
-    def encode(self, node: int, actions: Sequence[Action]) -> list[Action]:
-        memory = self._memory(node)
-        before = memory.computed
-        packed = super().encode(node, actions)
-        if memory.computed is not before:
-            self._keep_unrounded(node, memory)
-        return packed
-
-    def _keep_unrounded(self, hub: int, memory: Memory) -> None:
-        """Keep the model that a hub has just computed, unless its group has rounded it already."""
-        known = {check for check, _, _ in memory.versions}
-        older = self._unrounded.get(hub, {})
-        kept = {check: model for check, model in older.items() if check in known}
-        check, rounded, _ = memory.versions[-1]
-        if memory.computed is not None and memory.computed is not rounded:
-            kept[check] = memory.computed
-        self._unrounded[hub] = kept
 
     def _version_of(self, memory: Memory, client: int) -> int:
         named = memory.asked.get(client, -1)
@@ -83,12 +40,17 @@ class ForOverlappingRounds(CommonModel):
         known = {check for check, _, _ in memory.versions}
         memory.asked = {client: at for client, at in memory.asked.items() if at in known}
         memory.answered = {client: at for client, at in memory.answered.items() if at in known}
+        unrounded = {check: kept for check, kept in memory.unrounded.items() if check in known}
+        check, rounded, _ = memory.versions[-1]
+        if model is not rounded:  # otherwise its group has rounded it already
+            unrounded[check] = model
+        memory.unrounded = unrounded
 
     # Receiving.
 
     def decode(self, node: int, messages: Sequence[Message]) -> list[Message]:
         decode = super().decode
-        if not self._unrounded.get(node):
+        if not self._memory(node).unrounded:
             return decode(node, messages)
         # One by one, since two models of a client can refer to different versions.
         return [self._without_rounding(node, *decode(node, [message])) for message in messages]
@@ -100,11 +62,11 @@ class ForOverlappingRounds(CommonModel):
         memory = self._memory(hub)
         check = memory.asked.get(message.source, -1)
         place = memory.find(check)
-        if place < 0 or check not in self._unrounded[hub]:
+        if place < 0 or check not in memory.unrounded:
             return message
         _, rounded, _ = memory.versions[place]
         weights = slice(self._weights)
         model = values_in(message).copy()
-        model[weights] += self._unrounded[hub][check][weights] - rounded[weights]
+        model[weights] += memory.unrounded[check][weights] - rounded[weights]
         model.flags.writeable = False
         return with_values(message, model)
