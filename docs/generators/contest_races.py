@@ -1,4 +1,4 @@
-"""Draws docs/contest-races.png, the ratios in the table of ratios in docs/contest.md.
+"""Draws docs/contest-races.png, the table of ratios in docs/contest.md.
 
 python docs/generators/contest_races.py
 """
