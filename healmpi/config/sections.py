@@ -58,6 +58,12 @@ class RunSection(ProtocolRunSection):
         },
         decides=NOTHING,
     )
+    overlay_rests: bool = option(
+        False,
+        "Whether Elevator makes no steps between the warm-up cycles and the first fault, so that "
+        "these cycles measure the averaging alone. The warm-up must be long enough for the hubs to "
+        "emerge. Only in lockstep, see docs/classes.md.",
+    )
     edited_files: tuple[str, ...] = option(
         (),
         "Files of custom code that you have edited since the run began, without changing what they "

@@ -7,6 +7,7 @@ next tick together with the other ranks.
 Simulated time also uses this driver, for cycles in which nothing takes time.
 """
 
+import functools
 import time
 from collections.abc import Sequence
 
@@ -15,7 +16,7 @@ from healmpi.clocks.period import lockstep_cycle
 from healmpi.engine.driver import Driver
 from healmpi.engine.recorder import MESSAGING, WAIT
 from healmpi.learning.learners.learner import TrainJob, TrainResult
-from healmpi.node import CycleStarted, Step, Train
+from healmpi.node import NEVER, CycleStarted, Step, Train
 from healmpi.transport.interface import TickEnd
 
 
@@ -34,12 +35,14 @@ class LockstepDriver(Driver):
             for node in self._population.standing():
                 self._recorder.times.begins(node.id, tick)
         # All live nodes start in the first tick. No message is under way between cycles.
-        before = self._guard.value(lambda: self._advance_overlays(cycle), 0)
-        ticks, first = before + 1, tick + (chosen.overlay_ticks if before else 0)
-        if learns and self._has_direct_rounds(before > 0):
+        rests = cycle in self._resting_cycles
+        before = 0 if rests else self._guard.value(lambda: self._advance_overlays(cycle), 0)
+        stepped = rests or before > 0
+        ticks, first = before + 1, tick + (chosen.overlay_ticks if stepped else 0)
+        if learns and self._has_direct_rounds(stepped):
             ticks = before + self._guard.value(lambda: self._run_direct_rounds(first, cycle), 1)
         else:
-            self._guard(lambda: self._begin_cycle(first, cycle, learns, before > 0))
+            self._guard(lambda: self._begin_cycle(first, cycle, learns, stepped))
         closed = self._close(first)
         while closed.tick < end:
             ticks += 1
@@ -50,6 +53,13 @@ class LockstepDriver(Driver):
             f"messages under way after cycle {cycle}: {sorted(closed.inbox)}"
         )
         return end, 0 if self._is_timed else ticks
+
+    @functools.cached_property
+    def _resting_cycles(self) -> range:
+        """The cycles in which the overlay makes no step, see `run.overlay_rests`."""
+        if not self._config.run.overlay_rests:
+            return range(0)
+        return range(1, min((fault.cycle for fault in self._config.fault_events()), default=NEVER))
 
     def end_last_cycle(self) -> None:
         """No message is under way between cycles."""

@@ -295,7 +295,7 @@ def _of_time() -> dict[str, Needs]:
 
 def _of_the_run() -> dict[str, Needs]:
     return {
-        **each("run", "algorithm nodes megabytes until_goal warmup_cycles seed"),
+        **each("run", "algorithm nodes megabytes overlay_rests until_goal warmup_cycles seed"),
         "run.cycles": (without("run.seconds", "run.megabytes"),),
         "run.edited_files": ALWAYS,
         "run.placement": (LEARNS, without("faults.real", "data.local")),

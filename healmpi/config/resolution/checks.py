@@ -34,6 +34,7 @@ from healmpi.faults.behaviours.models import LabelFlip
 from healmpi.faults.kinds import Byzantine
 from healmpi.network import profiles
 from healmpi.network.machines import ABSENCES
+from healmpi.overlay.elevator import Elevator
 from healmpi.plugins.finding import path_of
 from healmpi.settings import NoSettings, field_names, table_of, title_of
 
@@ -50,6 +51,8 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
         _check_budget(draft)
     if run.until_goal:
         _check_until_goal(draft, chosen)
+    if run.overlay_rests:
+        _check_resting_overlay(draft, chosen)
     if chosen.has_ledger:
         _check_ledger(draft, chosen)
     check_lift(draft, chosen)
@@ -67,6 +70,18 @@ def check_combination(draft: Draft, nodes: int, chosen: Chosen) -> None:
         raise evaluation.refusal(
             "nodes", f"expected at most run.nodes ({nodes}), or 0 for all nodes"
         )
+
+
+def _check_resting_overlay(draft: Draft, chosen: Chosen) -> None:
+    """Raise UsageError unless the run has hubs that can emerge before the overlay rests."""
+    run = draft.sections["run"]
+    is_lockstep = draft.sections["clock"].kind == LOCKSTEP
+    if not (is_lockstep and chosen.rule.learns and isinstance(chosen.topology, Elevator)):
+        runs = f"the run trains models on Elevator and clock.kind is {LOCKSTEP!r}"
+        raise run.refusal("overlay_rests", f"expected false unless {runs}")
+    if not run.warmup_cycles:
+        why = "hubs emerge only while the overlay makes its steps"
+        raise run.refusal("overlay_rests", f"expected false if run.warmup_cycles is 0; {why}")
 
 
 def _in_effect(draft: Draft) -> dict[str, Any]:
