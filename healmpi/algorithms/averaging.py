@@ -34,9 +34,14 @@ def note_finite(vector: np.ndarray) -> None:
     _FINITE[id(vector)] = vector
 
 
+def is_noted_finite(vector: np.ndarray) -> bool:
+    """Whether a vector is long, and `note_finite` was called for it."""
+    return len(vector) > MOST_AT_ONCE and id(vector) in _FINITE
+
+
 def is_finite(vector: np.ndarray) -> bool:
     """Whether float32 [size] has no NaN or infinity."""
-    if len(vector) > MOST_AT_ONCE and id(vector) in _FINITE:
+    if is_noted_finite(vector):
         return True
     # This is one pass without a temporary array. Squares of large numbers can overflow, so if the
     # dot product is not finite, each element is checked.

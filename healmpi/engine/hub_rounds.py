@@ -3,7 +3,7 @@
 After the run, bare MPI calls move and add the same bytes (transport/mpi/baseline.py).
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from healmpi.algorithms.codecs.codec import NONE
@@ -18,10 +18,14 @@ MOST_CYCLES = 100
 
 
 class _Role(NamedTuple):
-    """What a node did in a round, as in its CentralRecord. group: empty unless it was a hub."""
+    """What a node did in a round, as in its CentralRecord.
+
+    group: a hash of the hubs that it has averaged with; None unless it was a hub. All ranks gather
+    all roles, which would grow with the square of the hubs if they listed the members.
+    """
 
     contributors: tuple[int, ...]
-    group: tuple[int, ...]
+    group: int | None
     answered: tuple[int, ...]
 
 
@@ -58,24 +62,28 @@ class HubRounds:
         for node in self._context.population.standing():
             assert node.rule is not None
             record = node.rule.record
-            group = () if record.result is None else record.members or (node.id,)
+            group = None if record.result is None else _hash_of(record.members or (node.id,))
             roles[node.id] = _Role(record.contributors, group, record.answered)
 
     def timed(self, allgather: Callable[[Any], list[Any]]) -> list[HubRound]:
         """The whole rounds before the first fault, as in results/headline.py, on all ranks."""
         of_ranks, found = allgather(self._roles), []
+        before: dict[int, _Role] = {}
+        whole = None
         for cycle in self._roles:
             if any(roles[cycle] is None for roles in of_ranks):
                 break
             roles = {node: role for roles in of_ranks for node, role in roles[cycle].items()}
-            if cycle >= FIRST_TIMED_CYCLE and (whole := self._whole(roles)):
+            if roles != before:  # clients that keep their hubs repeat the round
+                before, whole = roles, self._whole(roles)
+            if cycle >= FIRST_TIMED_CYCLE and whole:
                 found.append(whole)
         return found
 
     def _whole(self, roles: Mapping[int, _Role]) -> HubRound | None:
-        hubs = tuple(sorted(node for node, role in roles.items() if role.group))
-        are_together = all(set(roles[hub].group) == set(hubs) for hub in hubs)
-        all_have_average = all(role.group or role.answered for role in roles.values())
+        hubs = tuple(sorted(node for node, role in roles.items() if role.group is not None))
+        are_together = {roles[hub].group for hub in hubs} == {_hash_of(hubs)}
+        all_have_average = all(role.group is not None or role.answered for role in roles.values())
         if len(hubs) < self._context.config.hubs_wanted or not (are_together and all_have_average):
             return None
         return HubRound(
@@ -83,3 +91,8 @@ class HubRounds:
             sent=[(client, hub) for hub in hubs for client in roles[hub].contributors],
             answered=[(hub, client) for client in sorted(roles) for hub in roles[client].answered],
         )
+
+
+def _hash_of(hubs: Iterable[int]) -> int:
+    """The same in all processes, since Python does not salt the hashes of numbers."""
+    return hash(frozenset(hubs))

@@ -5,10 +5,14 @@ in one step (elevator/rows.py).
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import chain
 
 import numpy as np
 
 from healmpi import streams
+
+FEW_LISTS = 16
+"""`sample` walks through up to this many lists for each number. It joins more into one."""
 
 
 def key_of(key: int, *numbers: int) -> int:
@@ -47,6 +51,8 @@ def sample(
     total = sum(map(len, lists))
     if count <= 0 or not total:
         return []
+    if len(lists) > FEW_LISTS:
+        lists = [[*chain.from_iterable(lists)]]
     chosen: dict[int, None] = {}  # a set that keeps its order
     last = -1
     if count < total:

@@ -29,6 +29,7 @@ from healmpi.learning.privacy.options import SAMPLE
 from healmpi.machine import allocator, memory
 from healmpi.network.machines import ALWAYS
 from healmpi.node import HUBS, SLICES
+from healmpi.overlay.elevator import Elevator
 from healmpi.settings import UsageError, plural
 from healmpi.transport.clock import TICKS_IN_S
 
@@ -45,6 +46,9 @@ FILE_BYTES = 270e6 if _IS_FOR_CUDA else 100e6
 
 VIEW_ENTRY_BYTES = 4.0, 100.0
 """The least and the expected memory for each entry of a view that changes."""
+
+ANSWERED_ID_BYTES = 12.0
+"""The memory for an id in a view that Elevator has from another rank, and in its own answer."""
 
 MARGIN = 1.5
 """The factor by which a real peak may exceed the expected one."""
@@ -156,6 +160,8 @@ def need_of(config: Config, footprint: Footprint, nodes: int, ranks: int) -> Nee
     topology = config.chosen.topology
     entries = 0 if topology.static else nodes * topology.view_size
     least, expected = (used + entries * size for size in VIEW_ENTRY_BYTES)
+    if isinstance(topology, Elevator) and config.learns:
+        expected += (1 - share) * entries * topology.view_size * ANSWERED_ID_BYTES
     if config.learns:
         least += _least_for_learning(config, footprint, share)
         expected += _expected_for_learning(config, footprint, share, ranks)

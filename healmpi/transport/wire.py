@@ -6,7 +6,8 @@ A header of 32 bytes is followed by 4 bytes for each id or float. All numbers ar
             kind  type  tick  tick  source  target  cycle  way  number  payload ...
 
 - type: what the payload is. 0: none; 1: ids (int32); 2: vector (float32); 3: length (int32) of a
-  vector that follows as its own message; 4: lost by the network
+  vector that follows as its own message, negated if the sending rank knows that the vector is
+  finite; 4: lost by the network
 - tick: when the message was sent, 48 bits; first the lower 16, then the upper 32
 - way: ticks from sending until the message is due, 37 bits; the highest 5 are stored in the upper 5
   bits of `type`
@@ -26,6 +27,7 @@ from typing import Any
 
 import numpy as np
 
+from healmpi.algorithms.averaging import is_noted_finite, note_finite
 from healmpi.machine import model_buffers
 from healmpi.messages import HEADER_BYTES, KIND_OF, LONGEST_WAY, LOST, Message, message_of
 
@@ -38,6 +40,10 @@ NONE, IDS, VECTOR, FOLLOWS, GONE = 0, 1, 2, 3, 4
 
 FLOAT32 = np.dtype(np.float32)
 
+MANY_IDS = 512
+SHARED_NUMBERS = 2**16
+"""Lists of at least MANY_IDS ids share the objects of the numbers below this."""
+
 NOTICE = 255
 """Kind of the messages from rank to rank. They are not counted as messages of the protocol."""
 
@@ -49,6 +55,12 @@ class WireError(ValueError):
 @functools.lru_cache(maxsize=4096)
 def _ids(count: int) -> struct.Struct:
     return struct.Struct(f"<{count}i")
+
+
+@functools.lru_cache(maxsize=1)
+def _packed(ids: tuple[int, ...]) -> bytes:
+    """Encode ids. A node sends the same view, or list of members, to many others in a row."""
+    return _ids(len(ids)).pack(*ids)
 
 
 def header(message: Message, due: int, form: int) -> bytes:
@@ -81,11 +93,13 @@ def announce(sent: Iterable[tuple[int, Message]]) -> bytes:
     sent: pairs of the tick in which the message is due, and the message
     """
     return b"".join(
-        [
-            header(message, due, FOLLOWS) + len(message.payload).to_bytes(4, "little")
-            for due, message in sent
-        ]
+        [header(message, due, FOLLOWS) + _length_of(message.payload) for due, message in sent]
     )
+
+
+def _length_of(vector: np.ndarray) -> bytes:
+    floats = -len(vector) if is_noted_finite(vector) else len(vector)
+    return floats.to_bytes(4, "little", signed=True)
 
 
 def announces(buffer: Any) -> bool:
@@ -102,7 +116,9 @@ def announced(buffer: Any) -> list[tuple[int, Message]]:
     for fields in ANNOUNCEMENT.iter_unpack(buffer):
         kind, form, low, high, source, target, cycle, way, number, floats = fields
         tick = low | high << 16
-        vector = model_buffers.empty(floats)
+        vector = model_buffers.empty(abs(floats))
+        if floats < 0:
+            note_finite(vector)
         message = message_of((KIND_OF.get(kind, kind), source, target, cycle, tick, vector, number))
         found.append((tick + way + (form >> 3 << 32), message))
     return found
@@ -124,7 +140,7 @@ def pieces(message: Message, due: int) -> tuple[Any, ...]:
     if payload is LOST:
         return (header(message, due, GONE),)
     if type(payload) is tuple:
-        return header(message, due, IDS), _ids(len(payload)).pack(*payload)
+        return header(message, due, IDS), _packed(payload)
     return header(message, due, VECTOR), payload
 
 
@@ -157,5 +173,22 @@ def decode(buffer: Any) -> tuple[int, Message]:
         raise WireError(
             f"a message of {size} bytes is not a header followed by values of type {form}"
         )
-    ids = _ids((size - HEADER_BYTES) >> 2).unpack_from(buffer, HEADER_BYTES)
+    count = (size - HEADER_BYTES) >> 2
+    ids = _ids(count).unpack_from(buffer, HEADER_BYTES) if count < MANY_IDS else _many_ids(buffer)
     return due, message_of((kind, source, target, cycle, tick, ids, number))
+
+
+def _many_ids(buffer: Any) -> tuple[int, ...]:
+    """Decode a long list of ids, whose small numbers are objects that all such lists share.
+
+    A node may hold thousands of views with thousands of ids. With an object of its own, an id would
+    take 40 bytes instead of 8.
+    """
+    ids = np.frombuffer(buffer, "<i4", -1, HEADER_BYTES)
+    are_small = ids.min() >= 0 and ids.max() < SHARED_NUMBERS
+    return tuple((_shared_numbers().take(ids) if are_small else ids).tolist())
+
+
+@functools.cache
+def _shared_numbers() -> np.ndarray:
+    return np.arange(SHARED_NUMBERS).astype(object)

@@ -149,12 +149,17 @@ def on_platforms_s(folder: Path, trace: Trace, lines: Iterable[str], *more: str)
     return [simulated_s(command, one) for one in pattern_export.PLATFORMS]
 
 
+def closing_a_tick_s(folder: Path, ranks: int) -> list[float]:
+    """Export a trace into the subfolder `trace`. Returns the time to close a tick on each platform."""
+    exported(written(folder / "one.csv", ranks, [Row(1, 0, "ping", 0, 1, 32)]), ranks, 0.0)
+    plain = Trace(ranks, ranks)
+    return on_platforms_s(folder / "trace", plain, [*plain.lines([]), *plain.consensus([])])
+
+
 def predicted_s(folder: Path, ranks: int, options: argparse.Namespace) -> dict[str, list[float]]:
     """Return the time to close a tick, and of a cycle of each algorithm, on each platform."""
     out = folder / "trace"
-    exported(written(folder / "one.csv", ranks, [Row(1, 0, "ping", 0, 1, 32)]), ranks, 0.0)
-    plain = Trace(ranks, ranks)
-    closing_s = on_platforms_s(out, plain, [*plain.lines([]), *plain.consensus([])])
+    closing_s = closing_a_tick_s(folder, ranks)
     found = {"closing a tick": closing_s}
     for algorithm in options.algorithms:
         rows = scaled(settled_cycle(algorithm, ranks, options.recorded), options.model_bytes)

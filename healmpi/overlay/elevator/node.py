@@ -457,6 +457,8 @@ class ElevatorNode(Overlay):
 
         Otherwise return an empty list. This is the usual case once hubs exist, and saves counting.
         """
+        if self.settings.view_size == self.nodes - 1:
+            return []  # full views have most ids in common
         views = list(self.answers.values())
         hub_count = self.settings.hub_count
         preferred = {view[:hub_count] for view in views}

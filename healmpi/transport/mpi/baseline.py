@@ -44,7 +44,8 @@ def bare_seconds(rounds: Sequence[HubRound], rank_of: Sequence[int], floats: int
     comm = MPI.COMM_WORLD.Dup()
     calls = _BareCalls(comm, rank_of, floats)
     seconds = np.zeros(len(rounds))
-    for index, round_ in enumerate(rounds):
+    for index, whole in enumerate(rounds):
+        round_ = calls.own_part(whole)
         buffers = calls.buffer_count
         seconds[index] = _timed(comm, calls.play, round_)
         if comm.allreduce(calls.buffer_count > buffers, MPI.LOR):
@@ -81,6 +82,15 @@ class _BareCalls:
     @property
     def buffer_count(self) -> int:
         return len(self._trained) + len(self._buffers)
+
+    def own_part(self, round_: HubRound) -> HubRound:
+        """Return the round without the models that neither leave nor reach this rank."""
+
+        def own(pairs: Sequence[tuple[int, int]]) -> list[tuple[int, int]]:
+            rank_of = self._rank_of
+            return [pair for pair in pairs if self._rank in (rank_of[pair[0]], rank_of[pair[1]])]
+
+        return round_._replace(sent=own(round_.sent), answered=own(round_.answered))
 
     def play(self, round_: HubRound) -> None:
         """Make the calls of a round. They follow each other as in the run."""

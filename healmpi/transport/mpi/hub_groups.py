@@ -28,7 +28,7 @@ from dataclasses import dataclass, field
 import numpy as np
 from mpi4py import MPI
 
-from healmpi.algorithms.averaging import BLOCK, MOST_AT_ONCE
+from healmpi.algorithms.averaging import BLOCK, MOST_AT_ONCE, is_finite, note_finite
 from healmpi.machine import model_buffers
 from healmpi.transport.backoff import Backoff
 from healmpi.transport.hub_groups import GuardedAverage, Reduction, Stage
@@ -50,6 +50,7 @@ class _Collectives:
     - comm: None if one rank hosts all members
     - slices: the part of the vectors that each rank averages, (from, to)
     - own: for each member on this rank, the slice that stays here. MPI would copy it
+    - all_finite: bool [1], whether the averaged slices of all ranks are; None: nobody has asked
     """
 
     comm: MPI.Intracomm | None
@@ -60,6 +61,7 @@ class _Collectives:
     own: list[np.ndarray] = field(default_factory=list)
     received: np.ndarray | None = None
     result: np.ndarray | None = None
+    all_finite: np.ndarray | None = None
 
 
 @dataclass(slots=True)
@@ -202,11 +204,15 @@ class MpiGroupBackend:
     def result(self, reduction: Reduction) -> np.ndarray | None:
         collectives: _Collectives = reduction.handle
         if collectives.requests:
-            collectives.requests.pop().Wait()  # cannot hang: all ranks of the group have started it
+            # This cannot hang: all ranks of the group have started them.
+            MPI.Request.Waitall(collectives.requests)
+            collectives.requests.clear()
             collectives.result = self._without_sums(collectives, reduction)
         if collectives.result is None or sum(reduction.counted) == 0:
             return None
         collectives.result.flags.writeable = False
+        if collectives.all_finite is not None and collectives.all_finite[0]:
+            note_finite(collectives.result)
         return collectives.result
 
     def abandon(self, reduction: Reduction) -> None:
@@ -297,6 +303,12 @@ class MpiGroupBackend:
                 MPI.IN_PLACE, [collectives.result, (lengths, offsets), MPI.FLOAT]
             )
         )
+        if collectives.size > MOST_AT_ONCE and self._checks is None:
+            # Each rank looks for NaN in its slice, so that no client need search the whole average.
+            collectives.all_finite = np.array([part is None or is_finite(part)])
+            collectives.requests.append(
+                collectives.comm.Iallreduce(MPI.IN_PLACE, collectives.all_finite, MPI.LAND)
+            )
 
     def _checked(self, rows: np.ndarray, what: str, numbers: Sequence[int]) -> np.ndarray:
         """Verify the checksums of the rows and return the rows without them.

@@ -27,7 +27,7 @@ assert len(rounds) == 5, "cycles 2 to 6"
 
 rank_of = [node % ranks.size for node in range(NODES)]
 hosted = range(ranks.rank, NODES, ranks.size)
-counted = run.of_kinds("messages_in", MODEL, GLOBAL_MODEL)[3 + 1 :]  # from cycle 2 on
+counted = run.of_kinds("messages_in", MODEL, GLOBAL_MODEL)[2 + 1 :]  # from cycle 2 on
 for one, received in zip(rounds, counted, strict=False):
     messages = [pair for pair in (*one.sent, *one.answered) if pair[0] != pair[1]]
     assert [sum(target == node for _, target in messages) for node in hosted] == [*received.sum(1)]
@@ -38,7 +38,7 @@ for one, received in zip(rounds, counted, strict=False):
         sent.append(vector),
         send(vector, rank),
     )
-    calls.play(one)
+    calls.play(calls.own_part(one))
 
     # Each trained model is all ones, and the last vector that a rank with a hub sends is their sum.
     hub_ranks = {rank_of[hub] for hub in one.hubs}
