@@ -35,6 +35,7 @@ from healmpi.runs import preparation, rank_part
 from healmpi.runs.preparation import Prepared
 from healmpi.suites import suite_file
 from healmpi.transport.interface import TickEnd
+from healmpi.transport.mpi.steps import MOST_COUNTING
 from healmpi.transport.placement import placed
 
 CYCLES = 9
@@ -138,7 +139,8 @@ def rows_of(ranks: int, overrides: list[str], folder: Path) -> list[dict[str, st
 
 def main() -> None:
     parser = Parser(__doc__)
-    parser.number("ranks", 4, 20_000, nargs="*", default=[64, 1024, 8192])
+    fewest = MOST_COUNTING + 1  # the stand-in closes steps as large jobs do
+    parser.number("ranks", fewest, 20_000, nargs="*", default=[64, 1024, 8192])
     parser.add_argument("--set", action="append", default=[], metavar="section.field=value")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:

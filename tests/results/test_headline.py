@@ -160,7 +160,7 @@ def test_the_figures_need_models_and_lockstep(option):
         Config.load(None, ["results.headline=true", option]).resolve()
 
 
-@pytest.mark.parametrize(("ranks", "nodes", "hubs"), [(1, 4, 2), (5, 5, 2), (1001, 1001, 125)])
+@pytest.mark.parametrize(("ranks", "nodes", "hubs"), [(1, 4, 2), (5, 5, 2), (1001, 1001, 126)])
 def test_class_c_grows_with_the_ranks(ranks, nodes, hubs):
     (experiment,) = suite_file.load("C", ranks=ranks).experiments
     assert experiment.config.run.nodes == nodes

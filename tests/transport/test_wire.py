@@ -103,3 +103,17 @@ def test_a_kind_can_be_declared_again_only_with_the_same_meaning():
 def test_a_kind_needs_a_valid_name(name):
     with pytest.raises(ValueError, match="at most 16 ASCII characters"):
         kind(name)
+
+
+@pytest.mark.parametrize("odd_one", [0, -1, 2**16 - 1, 2**16, 2**31 - 1])
+def test_a_long_list_of_ids_decodes_to_the_same_numbers(odd_one):
+    ids = (*range(3000, 0, -1), odd_one)
+    _, message = decode(encode(Message(elevator.CACHE_REPLY, 1, 2, 3, 4, ids), 5))
+    assert message.payload == ids
+    assert {type(one) for one in message.payload} == {int}
+
+
+def test_long_views_share_the_objects_of_their_ids():
+    sent = encode(Message(elevator.CACHE_REPLY, 1, 2, 3, 4, tuple(range(3000))), 5)
+    first, second = (decode(sent)[1].payload for _ in range(2))
+    assert first[2999] is second[2999]
