@@ -39,8 +39,13 @@ from healmpi.transport.mpi.steps import MOST_COUNTING
 from healmpi.transport.placement import placed
 
 CYCLES = 9
-WITHOUT_ENDING = (f"run.cycles={CYCLES}", "faults.crash_hubs=none", "evaluation.every=0")
-"""The timed cycles of class C have neither a fault nor an evaluation."""
+ONLY_TIMED = (
+    f"run.cycles={CYCLES}",
+    "faults.crash_hubs=none",
+    "evaluation.every=0",
+    "results.audit=off",
+)
+"""The timed cycles of class C have no fault and no evaluation. Its model is too large for an audit."""
 
 
 class Cycle(NamedTuple):
@@ -66,7 +71,7 @@ class AmongStandIns(MpiTransport):
 
 def class_c(ranks: int, overrides: list[str]) -> Config:
     """Return the configuration of the cycles before the crash."""
-    (experiment,) = suite_file.load("C", [*WITHOUT_ENDING, *overrides], ranks).experiments
+    (experiment,) = suite_file.load("C", [*ONLY_TIMED, *overrides], ranks).experiments
     return experiment.config
 
 
