@@ -1,46 +1,40 @@
-"""environment.yml, the recipes and analysis/pyproject.toml agree with pyproject.toml."""
+"""environment.yml works, and it, the recipes and analysis/pyproject.toml agree with pyproject.toml."""
 
 import re
+import shutil
+import tempfile
 import tomllib
+from pathlib import Path
 
 import healmpi_analysis
-from support.launch import ROOT
+import pytest
+from support.launch import ROOT, finish, start
 
 import healmpi
 
-CONDA_NAMES = {"torch": "pytorch-cpu"}
-CONDA_ALONE = {"pip"}  # installs healmpi itself
 EXTRAS = ("openmpi", "analysis", "benchmarks")
 
 
 def required() -> dict[str, str]:
-    """Return the requirements of pyproject.toml: name in conda -> version range."""
+    """Return the requirements of pyproject.toml: name -> version range."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    wanted = {"python": project["requires-python"]}
+    wanted = {}
     lists = [
         project["dependencies"],
         *(project["optional-dependencies"][extra] for extra in EXTRAS),
     ]
     for requirement in (one for some in lists for one in some if not one.startswith("healmpi[")):
         name, versions = split(requirement)
-        assert wanted.setdefault(CONDA_NAMES.get(name, name), versions) == versions, (
+        assert wanted.setdefault(name, versions) == versions, (
             f"{name}: pyproject.toml has two different version ranges"
         )
     return wanted
 
 
 def offered() -> dict[str, str]:
-    """Return the packages of environment.yml, whose lines are simple enough to read without a YAML
-    parser.
-    """
-    text = (ROOT / "environment.yml").read_text().partition("\ndependencies:\n")[2]
-    lines = [
-        line.strip()
-        for line in text.splitlines()
-        if line.strip() and not line.strip().startswith("#")
-    ]
-    assert all(line.startswith("- ") for line in lines), lines
-    return dict(split(line.removeprefix("- ")) for line in lines)
+    """Return name -> version range of the packages in environment.yml, those of pip included."""
+    text = (ROOT / "environment.yml").read_text()
+    return dict(re.findall(r"^ +- ([a-z0-9-]+)(>=\S+)$", text.replace("-base>", ">"), re.MULTILINE))
 
 
 def split(requirement: str) -> tuple[str, str]:
@@ -49,9 +43,29 @@ def split(requirement: str) -> tuple[str, str]:
 
 
 def test_the_conda_environment_has_the_packages_and_versions_of_pyproject():
-    assert {
-        name: versions for name, versions in offered().items() if name not in CONDA_ALONE
-    } == required()
+    """Otherwise pip would silently replace packages of conda-forge."""
+    assert offered() == required()
+
+
+@pytest.mark.only_in_all
+@pytest.mark.timeout(3600)
+@pytest.mark.skipif(not shutil.which("micromamba"), reason="needs micromamba")
+def test_the_conda_environment_is_created_and_runs_the_main_job():
+    """It follows docs/install.md in a copy of the checkout, and takes 7 GB of the disk."""
+    section = (ROOT / "docs/install.md").read_text().partition("## With conda")[2]
+    create, main_job = re.findall(r"^    (.+)$", section, re.MULTILINE)[:2]
+    assert create.startswith("conda env create -f environment.yml ")
+    with tempfile.TemporaryDirectory() as folder:
+        clone, prefix = Path(folder, "clone"), Path(folder, "environment")
+        shutil.copytree(ROOT, clone, ignore=shutil.ignore_patterns(".*", "out", "build"))
+        for command in (
+            ["micromamba", "env", "create", "--yes", "--prefix", prefix, "-f", "environment.yml"],
+            ["micromamba", "run", "--prefix", prefix, "bash", "-c", main_job],
+        ):
+            done = finish(start(command, clone, PYTHONPATH=""), 1700)
+            assert done.code == 0, done.out + done.err
+    assert re.search(r"^results, VALID: \S+ \S+-plus.h5$", done.out, re.MULTILINE)
+    assert "picture: " in done.out and f"{prefix}/bin/python" in done.out
 
 
 def test_the_conda_environment_uses_only_conda_forge():

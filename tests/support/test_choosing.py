@@ -124,6 +124,12 @@ def test_commits_give_each_case_its_turn_in_shares_of_about_equal_cost(seed):
         assert tiers.cost_s(share) == pytest.approx(SHARE_S, rel=0.2)
 
 
+def test_no_tier_has_a_case_that_is_only_in_all_even_if_it_is_new():
+    large = Case(Key("file", "large"), marks=frozenset({"only_in_all"}))
+    tiers = Tiers([large], {})
+    assert (tiers.short, tiers.always, tiers.shares) == (set(), set(), [set()])
+
+
 def test_a_case_that_waits_or_needs_slurm_is_not_quick():
     waiting = Case(Key("file", "waits"))
     skipped = Case(Key("file", "submits"), marks=frozenset({"slurm"}))

@@ -4,6 +4,8 @@
     always   what each gate adds: cases marked `gate`, and one of each cheap test that has none yet
     shares   all others, in parts of about equal cost. A commit's gate runs one of them
 
+Cases marked `only_in_all` lie in none: no tier runs them.
+
 A cost is the time for which a case takes up one core.
 """
 
@@ -47,6 +49,7 @@ class Tiers:
 
     def __init__(self, cases: Sequence[Case], durations: Mapping[Key, Duration]):
         self._durations = durations
+        cases = [case for case in cases if "only_in_all" not in case.marks]
         self.short = set(filter(self._is_quick, cases))
         self.short |= {case for case in cases if "smoke" in case.marks}
         self.short |= {test[0] for test in _tests_without(self.short, cases) if test[0].is_promised}

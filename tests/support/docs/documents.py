@@ -43,12 +43,13 @@ WIDTH = 80
 
 FIRST_WORDS = (
     *("healmpi", "healmpi-report", "mpirun", "python", "python3", "pip"),
-    *("bash", ".", "cp", "git", "touch", "srun", "sbatch", "tar", "torchrun", "$EDITOR"),
+    *("bash", ".", "cp", "git", "touch", "srun", "sbatch", "tar", "torchrun", "conda", "$EDITOR"),
 )
 
 ELSEWHERE = {
     r"bash jobs/(test|setup|main)\.sh|python -m pytest": "sets up an environment of its own",
     r"pip install|python3 -m venv|\.venv/bin/pip": "tested by jobs/setup.sh and test_report_page.py",
+    r"conda": "tested by test_environment_yml.py",
     r"git clone|\$EDITOR": "left to the reader",
     r"healmpi merge killed": "tested by test_cli.py with a killed run",
     r"bash jobs/pitch\.sh|healmpi suite (cost|heal-options)": "takes minutes; checked by test_suite.py",
