@@ -3,8 +3,8 @@
 # Takes less than a minute, plus the download of torch. Later calls take a second.
 #   bash jobs/setup.sh           to run healmpi
 #   bash jobs/setup.sh test      also test tools, and MPICH in .venv-mpich. With
-#                                HEALMPI_SYSTEM_PACKAGES=1 also Slurm, Chromium, SimGrid and the
-#                                programs for test hosts, with apt-get
+#                                HEALMPI_SYSTEM_PACKAGES=1 also Slurm, Chromium, SimGrid, strace,
+#                                Debian's MPICH and the programs for test hosts, with apt-get
 #   bash jobs/setup.sh lowest    the same with the lowest versions that pyproject.toml allows, in
 #                                .venv-lowest and .venv-lowest-mpich
 # TORCH_INDEX=URL selects the package index, or a folder of wheels, for torch. Default: pip's index.
@@ -92,8 +92,8 @@ apt_install() {
     { timeout 120 apt-get update && timeout 240 apt-get install -y "$@"; } > /dev/null 2>&1 || true
 }
 
-# Some tests need Slurm, Chromium, SimGrid or programs for test hosts, which only the system's
-# package manager can install.
+# Some tests need Slurm, Chromium, SimGrid, strace, Debian's MPICH or programs for test hosts, which
+# only the system's package manager can install.
 install_system_packages() {
     bash jobs/slurm/local-cluster.sh install || true
     command -v chromedriver > /dev/null || apt_install chromium chromium-driver
@@ -101,6 +101,8 @@ install_system_packages() {
     command -v nft > /dev/null || apt_install --no-install-recommends nftables
     # The package has the program for replays, so they need no compiler.
     command -v smpirun > /dev/null || apt_install --no-install-recommends libsimgrid-dev
+    command -v strace > /dev/null || apt_install strace
+    command -v mpirun.mpich > /dev/null || apt_install --no-install-recommends mpich
 }
 
 # pip would compile all modules of all packages, which takes longer than everything else. Python
@@ -146,6 +148,8 @@ if [ "$what" = test ]; then
     command -v wirefilter > /dev/null || absent="${absent:+$absent and }wirefilter"
     command -v nft > /dev/null || absent="${absent:+$absent and }nftables"
     command -v smpirun > /dev/null || absent="${absent:+$absent and }SimGrid"
+    command -v strace > /dev/null || absent="${absent:+$absent and }strace"
+    command -v mpirun.mpich > /dev/null || absent="${absent:+$absent and }Debian's MPICH"
     [ -z "$absent" ] ||
         echo "jobs/setup.sh: $absent not installed, so some tests are skipped. As root, HEALMPI_SYSTEM_PACKAGES=1 installs what is missing." >&2
 fi
