@@ -22,7 +22,7 @@ from healmpi.files.standard_streams import guard_output
 from healmpi.job import process
 from healmpi.job.process import STOPPED, USAGE, VALID, complain
 from healmpi.job.ranks import Refused
-from healmpi.machine import signals
+from healmpi.machine import frame_modules, signals
 from healmpi.network.urls import without_secrets
 from healmpi.results.commit import with_commit
 from healmpi.settings import UsageError
@@ -75,6 +75,7 @@ def main_of_several(commands: Iterable[Sequence[str]]) -> int:
 
 def _own_process() -> None:
     guard_output()
+    frame_modules.find_by_name()
     atexit.register(_skip_last_collection)
 
 
