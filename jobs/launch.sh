@@ -50,10 +50,13 @@ for name in HUP INT TERM USR1; do trap "on_signal $name" "$name"; done
 # A terminal and Slurm signal Open MPI's mpirun, too, and Slurm its daemons. Each would kill its ranks
 # half a second later.
 shield=(env "--block-signal=INT,TERM")
-if ! "${shield[@]}" true 2> /dev/null; then
+if "${shield[@]}" true 2> /dev/null; then
+    export OMPI_HEALMPI_SHIELDED=1  # the ranks need not save in advance
+    if [ -n "${SLURM_JOB_ID:-}" ]; then
+        export PRTE_MCA_prte_launch_agent="${PRTE_MCA_prte_launch_agent:-${shield[*]} prted}"
+    fi
+else
     shield=()  # coreutils before 8.31
-elif [ -n "${SLURM_JOB_ID:-}" ]; then
-    export PRTE_MCA_prte_launch_agent="${PRTE_MCA_prte_launch_agent:-${shield[*]} prted}"
 fi
 # A command in the background would otherwise ignore INT and lose its standard input.
 (trap - INT QUIT; exec "${shield[@]}" "$@" --exit-file "$file") <&0 &

@@ -4,8 +4,12 @@ A run stops early because of a time limit, a STOP file or a signal. The first ra
 of a cycle, as does any rank that has had a signal. The decision reaches the others in the allreduce
 that ends every cycle. A run stops while there is still twice the time needed for another cycle and
 for saving its state. The longest cycle and the longest save so far serve as estimates.
+
+Open MPI's mpirun kills its ranks soon after Ctrl-C, and a rank cannot delay that. So a run that needs
+longer to stop saves in advance, as often as SAVING_SHARE allows.
 """
 
+import math
 import re
 import time
 from collections.abc import Callable, Iterable
@@ -93,6 +97,8 @@ class Stopper:
     - cycles: number of cycles of the whole run
     - saves_at_intervals: whether the run saves by itself
     - outlives_ranks: a signal that asks only some ranks to end does not stop the others
+    - patience_s: time between the launcher's request to stop and its kill
+    - next_save_s: time that the next save is expected to take
     - saving_s: longest time so far for saving the state
     - owed_s: time for work that must be done before the run can stop, such as deferred evaluation
     - are_back: whether dead ranks were started again, and can join
@@ -102,13 +108,15 @@ class Stopper:
     cycles: int
     saves_at_intervals: bool = False
     outlives_ranks: bool = False
+    patience_s: float = math.inf
+    next_save_s: float = 0.0
     reason: str = ""
     saving_s: float = 0.0
     owed_s: float = 0.0
     are_back: Callable[[], bool] = nothing
     _longest_s: float = 0.0
     _before: float = field(default_factory=time.monotonic)
-    _due: float = field(default_factory=lambda: time.monotonic() + INTERVAL_S)
+    _saved_at: float = field(default_factory=lambda: time.monotonic())
 
     def decide(self, cycle: int, leads: bool = True) -> int:
         """Decide what to do at the end of this cycle. leads: whether this is the first rank."""
@@ -126,13 +134,22 @@ class Stopper:
         kept = self.limits.keep and cycle == self.cycles - 1
         if kept or (self.limits.every and cycle % self.limits.every == 0):
             return SAVE
-        return SAVE_IF_POSSIBLE if self.saves_at_intervals and now >= self._due else GO_ON
+        is_due = now - self._saved_at >= self._interval_s()
+        return SAVE_IF_POSSIBLE if self.saves_at_intervals and is_due else GO_ON
 
     def saved(self, seconds: float) -> None:
         """Note how long saving took, so that it does not count as part of a cycle."""
         self.saving_s = max(self.saving_s, seconds)
-        self._before = time.monotonic()
-        self._due = self._before + max(INTERVAL_S, seconds / SAVING_SHARE)
+        self.next_save_s = seconds
+        self._before = self._saved_at = time.monotonic()
+
+    def _interval_s(self) -> float:
+        """The working time after which the run saves by itself."""
+        affordable_s = self.next_save_s / SAVING_SHARE
+        if not self.saving_s:  # an estimate must not put off the first save
+            affordable_s = min(affordable_s, INTERVAL_S)
+        stops_in_time = self._longest_s + self.next_save_s <= self.patience_s
+        return max(INTERVAL_S, affordable_s) if stops_in_time else affordable_s
 
     def _why_stop(self) -> str:
         return why_stop(self.limits, 2 * self._longest_s + 2 * self.saving_s + self.owed_s)

@@ -1,5 +1,6 @@
 """Finds out from the environment whether mpirun, mpiexec or srun has started this process."""
 
+import math
 import os
 import sys
 
@@ -18,6 +19,12 @@ launcher's address. If the address is missing, the other two are leftovers from 
 
 SIZES = tuple(dict.fromkeys(size for _, size, _ in LAUNCHERS))
 
+OPEN_MPIS_PATIENCE_S = 0.25
+"""After Ctrl-C, Open MPI 5 sends its ranks SIGTERM, and this much later SIGKILL. No setting changes it."""
+
+SHIELDED = "OMPI_HEALMPI_SHIELDED"
+"""jobs/launch.sh sets this variable if it keeps Ctrl-C from mpirun. Open MPI passes OMPI_* to all hosts."""
+
 
 def _number(name: str) -> int | None:
     text = os.environ.get(name, "")
@@ -30,6 +37,12 @@ def given_rank() -> int | None:
         if _number(rank) is not None and any(name.startswith(channel) for name in os.environ):
             return _number(rank)
     return None
+
+
+def patience_s() -> float:
+    """Return the time that the launcher leaves this process to stop after Ctrl-C or SIGTERM."""
+    is_of_open_mpi = given_rank() is not None and "OMPI_COMM_WORLD_RANK" in os.environ
+    return OPEN_MPIS_PATIENCE_S if is_of_open_mpi and not os.environ.get(SHIELDED) else math.inf
 
 
 def in_notebook() -> bool:

@@ -18,6 +18,7 @@ from healmpi.engine.guard import RunFailed
 from healmpi.engine.stop_conditions import Limits, Stopper
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks
+from healmpi.machine import launchers
 from healmpi.results.writer import PartWriter
 from healmpi.runs import computation
 from healmpi.runs.output_path.owner import OutputPath, needed_bytes
@@ -25,6 +26,15 @@ from healmpi.runs.preparation import Prepared
 from healmpi.version import __version__
 
 State = dict[str, Any]
+
+SAVE_S, NODE_SAVE_S, DISK_BYTES_PER_S = 0.02, 0.001, 200e6
+"""For the estimate of a first save: its fixed time, that of each node, and one slow disk for all."""
+
+
+def _estimated_save_s(prepared: Prepared) -> float:
+    """Estimate the time of a save, in which a node has a model and two vectors of its optimizer."""
+    node_bytes = 3 * 4 * prepared.whole_size
+    return SAVE_S + prepared.config.run.nodes * (NODE_SAVE_S + node_bytes / DISK_BYTES_PER_S)
 
 
 class StateSaver:
@@ -67,6 +77,10 @@ class StateSaver:
         # A save pauses all ranks, and fails if one misses the pause. Such runs are to survive that.
         saves_at_intervals = limits.is_resumable and not outlives_ranks
         self.stopper = Stopper(limits, prepared.last_cycle, saves_at_intervals, outlives_ranks)
+        # Frequent saves would change the results of a run that measures real time.
+        if config.clock.kind != REALTIME and not config.results.headline:
+            self.stopper.patience_s = launchers.patience_s()
+            self.stopper.next_save_s = _estimated_save_s(prepared)
         if ranks.job is not None:
             # Only its own rank has a node's samples with data.local, and its key for the ledger.
             needs_all = config.data.local or config.chosen.has_ledger

@@ -67,6 +67,32 @@ def test_saves_are_five_minutes_apart_or_take_a_fiftieth_of_the_time(monkeypatch
     assert found[:3] == begun
 
 
+@pytest.mark.parametrize(
+    ("cycle_s", "save_s", "cycles"),
+    [
+        (1 / 8, 1 / 16, [2400, 4800]),  # it stops in time, so five minutes are enough
+        (4, 1 / 16, [1, 2]),
+        (1, 1 / 16, [4, 8]),
+        (1 / 8, 1, [400, 800]),
+        (1, 60, [300, 3300]),
+    ],
+)
+def test_a_run_that_its_launcher_would_kill_saves_for_a_fiftieth_of_its_time(
+    monkeypatch, cycle_s, save_s, cycles
+):
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(stop_conditions, "time", clock)
+    stopper = Stopper(Limits(), 10_000, True, patience_s=0.25, next_save_s=save_s, _before=0)
+    found = []
+    for cycle in range(1, 5000):
+        clock.now += cycle_s
+        if stopper.decide(cycle) == SAVE_IF_POSSIBLE:
+            found.append(cycle)
+            clock.now += save_s
+            stopper.saved(save_s)
+    assert found[:2] == cycles
+
+
 @pytest.mark.parametrize("clock", ["lockstep", "virtual"])
 def test_only_a_long_run_saves_and_that_changes_no_bit_and_leaves_no_file(saved, request, clock):
     experiment = healmpi.Experiment(TINY, {"clock.kind": clock})

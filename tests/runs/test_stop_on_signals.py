@@ -16,6 +16,7 @@ from support.launch import (
     SUPPORT,
     finish,
     mpirun,
+    processes,
     python,
     sets,
     start_forked,
@@ -36,6 +37,7 @@ TINY = {"data.dataset": "synthetic", "data.samples": 120, "run.nodes": 4, "run.c
 HELD = TINY | {"model.name": "custom", "model.factory": "held.py:make"}
 SETS = sets(*(f"{name}={value}" for name, value in HELD.items()))
 RUN = ["run", *SETS, "--checkpoint-every", "2", "-o", "a.h5"]
+NO_WARM_UP = sets("run.warmup_cycles=0")
 ALONE = [python(), "-m", "healmpi"]
 LAUNCH = ["bash", ROOT / "jobs/launch.sh"]
 
@@ -57,10 +59,12 @@ def waiting(word: str, count: int) -> list[int]:
     return [int(path.name.partition("-")[2]) for path in Path().glob(f"{word}-*")]
 
 
-def held(command: list, count: int = 1, after: str = "a.h5.parts/checkpoint.json"):
+def held(
+    command: list, count: int = 1, after: str = "a.h5.parts/checkpoint.json", **variables: str
+):
     """Start a command, and return its process when it waits in the cycle after a checkpoint."""
     Path("hold").write_text(after)
-    process = start_forked(command, Path.cwd())
+    process = start_forked(command, Path.cwd(), **variables)
     waiting("held", count)
     return process
 
@@ -169,6 +173,36 @@ def test_ranks_save_although_their_cycle_outlasts_the_patience_of_mpirun(
     done = released(process)
     assert done.code == code and "stopped after cycle 3" in done.err, done
     assert_resumes()
+
+
+def after_a_long_cycle(script: list):
+    """Start a run under Open MPI, and return its process when its first cycle has taken 2 s."""
+    command = [*script, *on_ranks("openmpi"), "run", *SETS, *NO_WARM_UP, "-o", "a.h5"]
+    process = held(command, after="a.h5.parts/rank-00000.h5", OMPI_HEALMPI_SHIELDED="")
+    time.sleep(2)
+    # From now on it waits as soon as it has a checkpoint.
+    Path("next").write_text("a.h5.parts/checkpoint.json")
+    Path("next").replace("hold")
+    return process
+
+
+@pytest.mark.mpi
+def test_a_run_with_long_cycles_has_saved_before_open_mpi_kills_it_after_ctrl_c(here):
+    process = after_a_long_cycle([])
+    index = here / "a.h5.parts/checkpoint.json"
+    wait_until(lambda: index.exists() or process.poll() is not None, 280, "a checkpoint")
+    os.killpg(process.pid, signal.SIGINT)
+    process.wait(280)
+    wait_until(lambda: not processes(process, here), 280, "no process is left")
+    released(process)
+    assert saved_cycle() == 1
+    assert_resumes(*NO_WARM_UP)
+
+
+@pytest.mark.mpi
+def test_under_the_launch_script_a_run_does_not_save_in_advance(here):
+    """After a save it would wait for ever."""
+    assert finish(after_a_long_cycle(LAUNCH), 280).code == 0
 
 
 @pytest.mark.mpi

@@ -27,6 +27,8 @@ PREFIXES = {"openmpi": Path(sys.prefix), "mpich": Path(sys.prefix + "-mpich")}
 ENVIRONMENT = {
     "OMPI_ALLOW_RUN_AS_ROOT": "1",
     "OMPI_ALLOW_RUN_AS_ROOT_CONFIRM": "1",
+    # As under jobs/launch.sh. Otherwise the machine's speed would decide when a run saves.
+    "OMPI_HEALMPI_SHIELDED": "1",
     "OMPI_MCA_btl": "^ofi",
     "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",
     "MPIR_CVAR_CH4_PROGRESS_THROTTLE": "true",
