@@ -53,14 +53,14 @@ def test_the_conda_environment_has_the_packages_and_versions_of_pyproject():
 def test_the_conda_environment_is_created_and_runs_the_main_job():
     """It follows docs/install.md in a copy of the checkout, and takes 7 GB of the disk."""
     section = (ROOT / "docs/install.md").read_text().partition("## With conda")[2]
-    create, main_job = re.findall(r"^    (.+)$", section, re.MULTILINE)[:2]
-    assert create.startswith("conda env create -f environment.yml ")
+    create, _, *main_job = re.findall(r"^    (.+)$", section.partition("##")[0], re.MULTILINE)
+    assert create == "conda env create -f environment.yml"
     with tempfile.TemporaryDirectory() as folder:
         clone, prefix = Path(folder, "clone"), Path(folder, "environment")
         shutil.copytree(ROOT, clone, ignore=shutil.ignore_patterns(".*", "out", "build"))
         for command in (
             ["micromamba", "env", "create", "--yes", "--prefix", prefix, "-f", "environment.yml"],
-            ["micromamba", "run", "--prefix", prefix, "bash", "-c", main_job],
+            ["micromamba", "run", "--prefix", prefix, "bash", "-c", " && ".join(main_job)],
         ):
             done = finish(start(command, clone, PYTHONPATH=""), 1700)
             assert done.code == 0, done.out + done.err

@@ -43,7 +43,7 @@ WIDTH = 80
 
 FIRST_WORDS = (
     *("healmpi", "healmpi-report", "mpirun", "python", "python3", "pip"),
-    *("bash", ".", "cp", "git", "touch", "srun", "sbatch", "tar", "torchrun", "conda", "$EDITOR"),
+    *("bash", ".", "cp", "git", "touch", "srun", "sbatch", "tar", "torchrun", "$EDITOR"),
 )
 
 ELSEWHERE = {
