@@ -44,6 +44,9 @@ else
     cat "${logs[@]}"
     echo "No picture: it needs healmpi's extra 'analysis'."
 fi
+for log in "${logs[@]}"; do
+    awk -v RS= -v run="$(basename "$log" .txt)" '/^(not )?the main job, / { print run ": " $0 }' "$log"
+done
 echo "results, VALID: ${files[*]}"
 echo "all figures of merit: ${logs[*]}"
 echo "a report with an animation: $(printf '%q ' "$python" -m healmpi_analysis "${files[@]}")--question hubs -o report"

@@ -54,6 +54,7 @@ SHARED = {
         "curves",
         "bench_file",
         "caveats",
+        "class_claim",
         "commit",
         "hosting",
         "peer_log",

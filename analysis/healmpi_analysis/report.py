@@ -123,7 +123,8 @@ def make_report(
     if score := wanted.get("score"):
         reading = replace(reading, records=judged_by_name(reading.records, score))
     of_suites = {record.suite.get("title") for record in reading.records} - {None, ""}
-    title = title or (str(of_suites.pop()) if len(of_suites) == 1 else name)
+    breaks_class = any(record.claim and record.claim.breaches for record in reading.records)
+    title = title or (str(of_suites.pop()) if len(of_suites) == 1 and not breaks_class else name)
     return without_damaged(
         reading, lambda good: _Writer(good, Wanted(**wanted)).write(out, title, quiet)
     )
@@ -148,6 +149,7 @@ class _Writer:
     def __init__(self, reading: Reading, wanted: Wanted):
         self._reading = reading
         self._wanted = wanted
+        self._on_classes = run_list.class_statements(reading.records)
         recorded = [record for record in reading.records if len(record.series)]
         usable = recorded if wanted.include_invalid else counted(recorded)
         self._used = chosen(usable, wanted.tasks, wanted.algorithms)
@@ -189,7 +191,9 @@ class _Writer:
             for_paper = [*drawn.for_paper, *self._save_texts(folder)]
             problems = run_list.problems(reading, self._used)
             parts = [
-                sections.first_screen(title, answer, self._results, self._used, problems),
+                sections.first_screen(
+                    title, answer, self._results, self._used, problems, self._on_classes
+                ),
                 *self._sections(drawn, tables, answer, for_paper),
                 run_list.section(reading, self._groups, runs),
             ]
@@ -253,6 +257,7 @@ class _Writer:
         if self._contest:
             paragraphs.append(contest_tables.for_terminal(self._contest, self._races[0]))
         paragraphs += [textwrap.fill(caveat, 100) for caveat in caveats_on(self._used)]
+        paragraphs += [textwrap.fill(sentence, 100) for sentence in self._on_classes]
         return "\n\n".join(filter(None, paragraphs))
 
 

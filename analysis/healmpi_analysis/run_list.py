@@ -7,6 +7,7 @@ from pathlib import Path
 from healmpi_analysis import __version__, formatting, page
 from healmpi_analysis.groups import Group, differences, name_of
 from healmpi_analysis.records import Reading, Record, by
+from healmpi_analysis.results import class_claim
 
 HEADING = "Runs in this report"
 
@@ -35,6 +36,23 @@ def problems(reading: Reading, used: Sequence[Record]) -> str:
     return f'<p class="warn">{text}: <a href="#runs">see the reasons</a>.</p>' if found else ""
 
 
+def class_statements(records: Sequence[Record]) -> list[str]:
+    """Return a sentence for each benchmark class among the runs: whether they are that class."""
+    of_class: dict[tuple[str, int], list[class_claim.Claim]] = {}
+    for record in records:
+        if claim := record.claim:
+            of_class.setdefault((claim.name, claim.revision), []).append(claim)
+    sentences = []
+    for claims in of_class.values():
+        subject = (
+            "This is"
+            if len(claims) == len(records)
+            else f"{len(claims)} of the {len(records)} runs:"
+        )
+        sentences.append(f"{subject} {class_claim.statement(claims)}.")
+    return sentences
+
+
 def section(reading: Reading, groups: Sequence[Group], table: formatting.Table) -> str:
     """Return the section. table: that of the runs."""
     every = page.fold(f"All {len(reading.records)} runs", page.table(table))
@@ -50,9 +68,15 @@ def _verdicts(reading: Reading) -> str:
         body.append(f"<p>All {len(records)} runs are VALID: complete and consistent.</p>")
     reasons = [(one.path, one.facts.verdict, "; ".join(one.facts.reasons) or "-") for one in bad]
     incidents = [(one.path, text) for one in records for text in one.incidents]
+    breaches = [
+        (one.path, class_claim.statement([one.claim]))
+        for one in records
+        if one.claim and one.claim.breaches
+    ]
     foreign = [(path,) for path in reading.foreign]
     for rows, what, headers in (
         (reasons, "Runs that are not VALID", ["run", "verdict", "reason"]),
+        (breaches, "Runs that break the rules of their class", ["run", "statement"]),
         (incidents, "Ranks that died or were silent", ["run", "what happened"]),
         (reading.refused, "Files that cannot be read", ["file", "reason"]),
         (reading.copies, "Copies of runs that are already counted", ["file", "copy of"]),

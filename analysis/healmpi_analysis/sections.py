@@ -111,18 +111,28 @@ class Drawn:
 
 
 def first_screen(
-    title: str, answer: str, results: Sequence[Result], used: Sequence[Record], problems: str
+    title: str,
+    answer: str,
+    results: Sequence[Result],
+    used: Sequence[Record],
+    problems: str,
+    on_classes: Sequence[str],
 ) -> str:
-    """Return the title, the answer, the matrix and the main figure. problems: HTML."""
+    """Return the title, the answer, the matrix and the main figure.
+
+    problems: HTML.
+    on_classes: sentences that say whether the runs are a benchmark class.
+    """
 
     def of_task(result: Result) -> str:
         matrix = page.matrix(result.matrix, _majority(result.task)) if result.cells else ""
         return matrix + "".join(result.figures.get("", ()))
 
     caveats = [f'<p class="warn">{escape(caveat)}</p>' for caveat in caveats_on(used)]
+    classes = "".join(f"<p><strong>{escape(sentence)}</strong></p>" for sentence in on_classes)
     return (
         f'<header><h1>{escape(title)}</h1><p class="note">{escape(_what_was_run(results))}</p>'
-        f"{problems}{page.answer(answer) if answer else ''}{_by_task(results, of_task)}"
+        f"{classes}{problems}{page.answer(answer) if answer else ''}{_by_task(results, of_task)}"
         f"{_folded(caveats, MOST_CAVEATS, 'caveat')}</header>"
     )
 

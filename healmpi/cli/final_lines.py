@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi import settings
+from healmpi.cli import class_lines
 from healmpi.job.process import FAULT, INVALID, USAGE, VALID, say
-from healmpi.results import baselines, info, overview, printable
+from healmpi.results import baselines, class_claim, info, overview, printable
+from healmpi.results.class_claim import Claim
 from healmpi.results.schema import HEADLINE_FIGURES, FigureOfMerit, ResultsError
 from healmpi.results.scores import ACCURACY, ACCURACY_TARGETS, all_goals, meaning_of
 from healmpi.suites.run_suite import OPEN, Outcome, result_path, states
@@ -52,8 +54,9 @@ def print_verdict(reasons: list[str], figures: list[FigureOfMerit]) -> int:
     return VALID if not reasons else INVALID
 
 
-def conclude_suite(outcomes: Sequence[Outcome], folder: Path, verify: bool) -> int:
-    """Print the table and the reasons of failures; return the exit code."""
+def conclude_suite(outcomes: Sequence[Outcome], call: class_lines.Call, verify: bool) -> int:
+    """Print the table, the reasons of failures, and whether it is a class; return the exit code."""
+    folder = call.folder
     if outcomes and all(one.refused for one in outcomes):
         # The reasons were printed when they occurred.
         say(f"none of the {len(outcomes)} experiments could start")
@@ -77,6 +80,9 @@ def conclude_suite(outcomes: Sequence[Outcome], folder: Path, verify: bool) -> i
         for name in ("runs", "failed", "invalid", "elsewhere")
     )
     running = f", {elsewhere} running elsewhere" if elsewhere else ""
+    claims = {name: claim for row in rows for name, claim in row.claims}
+    for line in class_lines.of_suite(call, outcomes, claims):
+        print(settings.wrapped(line))
     _print_place(folder)
     print(
         f"{runs} experiments: {runs - failed - invalid - elsewhere} valid, {invalid} invalid, "
@@ -84,7 +90,7 @@ def conclude_suite(outcomes: Sequence[Outcome], folder: Path, verify: bool) -> i
     )
     for one in outcomes:
         if one.experiment.config.results.headline and one.failure is None and not one.elsewhere:
-            _print_headline(result_path(one.experiment, folder))
+            _print_headline(one.experiment, call)
     sys.stdout.flush()
     return FAULT if failed else INVALID if invalid else VALID
 
@@ -98,19 +104,24 @@ def _not_healed(rows: Sequence[Row]) -> str:
     return f"not healed after the last fault: {', '.join(named)}" if named else ""
 
 
-def _print_headline(path: Path) -> None:
+def _print_headline(experiment: Experiment, call: class_lines.Call) -> None:
     """Print the figures of `results.headline` in a file that has just been checked."""
-    lines, (reasons, figures) = info.with_conclusion(path, _conditions, new=True)
+    path = result_path(experiment, call.folder)
+    (lines, claim), (reasons, figures) = info.with_conclusion(
+        path, lambda file: (_conditions(file), info.claim_of(file)), new=True
+    )
+    lines.append(class_claim.statement([claim]) if claim else "these figures belong to no class")
     print(f"\n{path.stem}: " + "\n".join(map(settings.wrapped, lines)))
+    has_headline = any(figure.name == "averaging_gb_per_s" for figure in figures)
+    if claim and not claim.breaches and not has_headline:
+        print(class_lines.how_to_run_longer(call, experiment.config))
     print_verdict(reasons, [figure for figure in figures if figure.name in HEADLINE_FIGURES])
 
 
 def _conditions(file: Any) -> list[str]:
     """Lines with the size of a run, and what limits the meaning of its times."""
     nodes, ranks = int(file.attrs["nodes"]), int(file.attrs["ranks"])
-    notes = list(file["summary"].attrs.get("notes", ()))
-    if nodes != ranks:
-        notes.append("machines are compared with one node on each rank")
+    notes = info.notes_of(file)
     if len(file["faults/cycle"]) and "healing_s" not in file["summary"]:
         notes.append("the run did not heal before its end")
     size = f"{settings.plural(nodes, 'node')} on {settings.plural(ranks, 'rank')}"
@@ -127,6 +138,7 @@ class Row(NamedTuple):
     - timed: the runs end after a time, so that seconds are compared instead of cycles
     - of_runs: the name of each run that has results, with its figures
     - prefix: that of the score, see results/scores.py
+    - claims: the name of each run that has results, with the class as which it was started
     """
 
     name: str
@@ -140,6 +152,7 @@ class Row(NamedTuple):
     timed: bool = False
     of_runs: Sequence[tuple[str, dict[str, float]]] = ()
     prefix: str = ""
+    claims: Sequence[tuple[str, Claim | None]] = ()
 
 
 def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) -> list[Row]:
@@ -157,6 +170,7 @@ def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) ->
         name = _as_given(members[0].experiment, label)
         figures: dict[str, list[float]] = {}
         invalid, of_runs = 0, []
+        claims = []
         config = members[0].experiment.config
         score, prefix = config.chosen.task.leading_score, config.chosen.task.score_prefix
         goals = all_goals(score, config.task.goals)
@@ -174,6 +188,7 @@ def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) ->
                 continue
             invalid += bool(run.reasons)
             of_runs.append((one.experiment.name, run.figures))
+            claims.append((one.experiment.name, run.claim))
             for column, value in _shown(run, goals, is_timed).items():
                 figures.setdefault(column, []).append(value)
         failed, elsewhere = (
@@ -181,7 +196,9 @@ def summarise(outcomes: Sequence[Outcome], folder: Path, verify: bool = True) ->
             sum(one.elsewhere for one in members),
         )
         counts = len(members), invalid, failed, elsewhere
-        rows.append(Row(name, *counts, figures, score.name, goals, is_timed, of_runs, prefix))
+        rows.append(
+            Row(name, *counts, figures, score.name, goals, is_timed, of_runs, prefix, claims)
+        )
     return rows
 
 

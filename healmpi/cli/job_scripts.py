@@ -9,6 +9,7 @@ import shutil
 import sys
 from pathlib import Path
 
+from healmpi.plugins.finding import path_of
 from healmpi.results.commit import PACKAGE
 from healmpi.settings import UsageError
 
@@ -32,6 +33,11 @@ def source() -> Path:
             return found
     allowed = "expected share/healmpi/jobs in a folder above it; install healmpi again"
     raise UsageError("the installation", str(PACKAGE), allowed)
+
+
+def is_main_job(file: str | None) -> bool:
+    """Whether a configuration file is the main job's: the included one, or that of `healmpi jobs`."""
+    return file is not None and path_of(file).absolute().parts[-2:] == ("jobs", "main.toml")
 
 
 def write(folder: Path) -> Path:

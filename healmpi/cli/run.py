@@ -126,6 +126,7 @@ def execute(options: argparse.Namespace) -> int:
     from healmpi.runs import run_one
     from healmpi.runs.output_path.owner import OutputPath
     from healmpi.runs.progress import RunBar
+    from healmpi.suites import classes
 
     out = None if options.out is None else OutputPath(options.out)
     with ranks.refuse_together():
@@ -143,6 +144,8 @@ def execute(options: argparse.Namespace) -> int:
         return _dry_run(config, ranks)
     if out is None:
         raise Refused(str(UsageError("-o", "", "name a results file, for example -o out.h5")))
+    if job_scripts.is_main_job(options.file):
+        config = classes.judged_main_job(config, job_scripts.source() / "main.toml", ranks)
     try:
         results, is_new = run_one.run(config, ranks, out, how, RunBar)
     except RunFailed as error:

@@ -127,14 +127,17 @@ def _experiments(options: argparse.Namespace, ranks: Ranks, limits: Limits) -> i
     if options.list:
         suite = _loaded(options, ranks)
         return _list(suite, options) if ranks.rank == 0 else VALID
+    from healmpi.cli.class_lines import Call
     from healmpi.cli.final_lines import conclude_suite
     from healmpi.suites import run_tuning
 
     load = partial(_loaded, options, ranks)
+    suite = load()
     outcomes = run_tuning.run(
-        load(), load, ranks, options.out, options.force, limits, options.verify
+        suite, load, ranks, options.out, options.force, limits, options.verify
     )
-    code = conclude_suite(outcomes, options.out, options.verify) if ranks.leads else None
+    call = Call(suite, options.out, options.overrides, ranks.size)
+    code = conclude_suite(outcomes, call, options.verify) if ranks.leads else None
     return process.exit_code_of(ranks, code)
 
 

@@ -49,6 +49,7 @@ class Config:
     - _folder: folder of the configuration file; relative paths may refer to it
     - _local: with `data.local`, the files of all ranks, once `with_local_files` has been called
     - given: the options that the user has set, named as in `stored_options.by_name`
+    - claim: for a run of a benchmark class, see results.schema.CLASS. Changed copies lack it
     """
 
     sections: dict[str, Any] = field(
@@ -58,6 +59,7 @@ class Config:
     _folder: Path | None = field(default=None, compare=False, repr=False)
     _local: LocalFiles | None = field(default=None, compare=False, repr=False)
     given: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
+    claim: str = field(default="", compare=False, repr=False)
 
     def __getattr__(self, title: str) -> Any:
         if title not in SECTIONS:

@@ -350,8 +350,9 @@ def folder_option() -> Any:
         "",
         "Folder with a table, npz or text file for each owner of samples; with training and test "
         "files, such as those of LEAF; with images; or with a saved Hugging Face data set. "
-        "For 'mnist' and 'fashion-mnist': folder with their four idx or idx.gz files, or "
-        "torchvision's root folder; empty: the folders used by Debian's packages.",
+        "For 'mnist' and 'fashion-mnist': folder with their four idx or idx.gz files, "
+        "directly, in a subfolder with the data set's name, or as torchvision has them; empty: the "
+        "folders used by Debian's packages.",
         path=True,
     )
 

@@ -25,6 +25,7 @@
     headline        computes the figures of class C, and warns if ranks lacked cores
     steady_time     finds the end of a warm-up, and the usual time with its interval
     caveats         records handicaps and what newcomers did, and says when there is no verdict
+    class_claim     says whether results are those of a benchmark class
     privacy         adds up the epsilon that nodes have spent
     overview        what `healmpi.Result` knows about a run
     info            `healmpi info`

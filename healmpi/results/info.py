@@ -20,11 +20,11 @@ from healmpi.config.configuration import Config
 from healmpi.config.identity import Identity
 from healmpi.files.nesting import parse_json
 from healmpi.files.stored_options import Table, by_name, changed, config_hash, unused_in
-from healmpi.results import curves, healing, peer_log, printable, reader
+from healmpi.results import class_claim, curves, healing, peer_log, printable, reader
 from healmpi.results.caveats import as_it_ran
 from healmpi.results.folder import PartsFolder
 from healmpi.results.integrity import attribute_of, damage_of
-from healmpi.results.schema import GROUP_OUTCOMES, FigureOfMerit, ResultsError, figures_in
+from healmpi.results.schema import GROUP_OUTCOMES, FigureOfMerit, ResultsError, bounded, figures_in
 from healmpi.results.scores import TESTED_ON, leading_score_of, prefix_of, scores_of
 from healmpi.results.upgrade import Upgraded
 from healmpi.settings import UsageError, plural, wrapped
@@ -96,6 +96,19 @@ def identity_of(file: h5py.File) -> Identity:
     return Identity.stored(file["config"].attrs["json"], file["provenance"].attrs)
 
 
+def claim_of(file: Upgraded) -> class_claim.Claim | None:
+    """The class as which the run in an open results file was started; None if there is none."""
+    is_valid = not len(file["summary"].attrs["reasons"])
+    return class_claim.of_results(file["provenance"].attrs, file.attrs["complete"], is_valid)
+
+
+def notes_of(file: Upgraded) -> list[str]:
+    """The notes of an open results file, without that on its class, which is shown apart."""
+    claim = claim_of(file)
+    on_class = bounded([class_claim.statement([claim])]) if claim else []
+    return [note for note in file["summary"].attrs.get("notes", ()) if note not in on_class]
+
+
 def _read[Value](
     path: Path, work: Callable[[Any], Value], verify: bool, new: bool = False
 ) -> Value:
@@ -120,7 +133,8 @@ def _open_new(path: Path) -> h5py.File:
 def _describe(file: Upgraded, figures: bool) -> str:
     conclusions = (_verdict_lines, _note_lines, _figure_lines) if figures else (_note_lines,)
     start, course = (_heading, _data, _differences, _origin), (_score_lines, _fault_lines)
-    parts = (*start, *conclusions, *course, _group_lines, _ledger_lines, _healing_lines)
+    end = _group_lines, _ledger_lines, _healing_lines, _class_lines
+    parts = (*start, *conclusions, *course, *end)
     return "\n".join(_shown(line) for part in parts for line in part(file))
 
 
@@ -334,7 +348,13 @@ def _verdict_lines(file: Upgraded) -> list[str]:
 
 
 def _note_lines(file: Upgraded) -> list[str]:
-    return [f"  note: {note}" for note in file["summary"].attrs.get("notes", ())]
+    return [f"  note: {note}" for note in notes_of(file)]
+
+
+def _class_lines(file: Upgraded) -> list[str]:
+    """A paragraph of its own, which jobs/main.sh looks for."""
+    claim = claim_of(file)
+    return ["", class_claim.statement([claim])] if claim else []
 
 
 def _figure_lines(file: Upgraded) -> list[str]:

@@ -7,6 +7,7 @@ import numpy as np
 
 from healmpi.files import stored_options
 from healmpi.results import curves, info, printable
+from healmpi.results.class_claim import Claim
 from healmpi.results.integrity import damage_of
 from healmpi.results.scores import (
     AVERAGED,
@@ -33,6 +34,7 @@ class Overview(NamedTuple):
     - curve: columns by name, with a row for each evaluated cycle, or for each cycle if none is
     - notes: remarks that do not affect the verdict
     - further_columns: those of `curve` for each other form of the main score, see `judged_by`
+    - claim: the class as which the run was started, if any
     """
 
     run_id: str
@@ -45,6 +47,7 @@ class Overview(NamedTuple):
     last_cycle: int
     notes: tuple[str, ...]
     further_columns: dict[StoredScore, Columns]
+    claim: Claim | None = None
 
     def judged_by(self, score: StoredScore) -> Overview:
         """The same run with a form of its main score as the leading one. Figures stay as they are."""
@@ -81,7 +84,11 @@ def read(path: Path, new: bool = False, verify: bool = True) -> Overview:
     - new: whether the file has just been written or checked
     - verify: whether to check the SHA-256 of all data
     """
-    run, (reasons, figures) = info.with_conclusion(path, _course, verify=verify, new=new)
+
+    def course_and_claim(file: Upgraded) -> Overview:
+        return _course(file)._replace(claim=info.claim_of(file))
+
+    run, (reasons, figures) = info.with_conclusion(path, course_and_claim, verify=verify, new=new)
     return run._replace(reasons=reasons, figures={figure.name: figure.value for figure in figures})
 
 

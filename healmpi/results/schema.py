@@ -141,6 +141,9 @@ OUTDATED = "outdated-"
 SUITE = "suite"
 """Attribute of `provenance` in a run of a suite: a JSON object, see docs/formats.md."""
 
+CLASS = "benchmark_class"
+"""Attribute of `provenance` in a run that was started as a class: a JSON object, see class_claim.py."""
+
 PRIVACY_PLAN = "privacy_plan"
 """Attribute of `provenance` in a private run, a JSON object.
 

@@ -10,7 +10,15 @@ from typing import NamedTuple
 import h5py
 import numpy as np
 
-from healmpi.results import baselines, caveats, custom_rule, figures_of_merit, headline, privacy
+from healmpi.results import (
+    baselines,
+    caveats,
+    class_claim,
+    custom_rule,
+    figures_of_merit,
+    headline,
+    privacy,
+)
 from healmpi.results.hosting import as_index, of_ranks
 from healmpi.results.schema import (
     COMPUTED_DIFFERENTLY,
@@ -42,7 +50,8 @@ class Conclusion(NamedTuple):
     """The verdict and the figures of merit of a merged file.
 
     - reasons: why it is INVALID, one sentence each; empty: it is VALID
-    - notes: remarks that do not affect the verdict
+    - notes: remarks that do not affect the verdict. For a class, the first says whether the run
+      has kept its rules
     - figures: the figures of merit that the run has, in the order of schema.FIGURES
     """
 
@@ -61,7 +70,12 @@ def conclude(stored: h5py.Group) -> Conclusion:
     notes += headline.notes(file) + caveats.handicaps_in(file["provenance"].attrs)
     figures = figures_of_merit.compute(file, survey, spent)
     notes += baselines.notes({one.name: one.value for one in figures})
-    return Conclusion(_reasons(file, survey, diverged), notes, figures)
+    reasons = _reasons(file, survey, diverged)
+    if claim := class_claim.of_results(
+        file["provenance"].attrs, file.attrs["complete"], not reasons
+    ):
+        notes.insert(0, class_claim.statement([claim]))
+    return Conclusion(reasons, notes, figures)
 
 
 def has_diverged(reasons: Sequence[str]) -> bool:

@@ -26,12 +26,13 @@ from healmpi.engine.checkpoints.migrations.hosts import Run, migrated
 from healmpi.engine.checkpoints.redistribution import Source, has_died
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks, refresh
-from healmpi.results import hosting, rewriting
+from healmpi.results import class_claim, hosting, rewriting
 from healmpi.results.folder import PartsFolder
 from healmpi.results.hosting import RANK_OF_NODES
 from healmpi.results.integrity import FAULTS, Wrong, first_line, plain_attributes
 from healmpi.results.parts import Part, open_part
 from healmpi.results.schema import (
+    CLASS,
     COMPUTED_DIFFERENTLY,
     DIFFERENT_FROM,
     EARLIER,
@@ -55,11 +56,12 @@ def is_needed(index: Index, schema: str, ranks: int, mine: Identity) -> bool:
     - schema: that of the checkpoint's parts
     """
     is_moved = index.sources.get(RANK_OF_NODES) != mine.sources.get(RANK_OF_NODES)
+    is_judged_anew = index.sources.get(CLASS) != mine.sources.get(CLASS)
     # The parts must name edited files, and even an unused option can change their columns.
     is_edited = bool(Identity(mine.config, mine.sources).difference(index.identity, MAY_CHANGE))
     there = index.ranks, index.version, index.computation, index.healmpi, schema
     here = ranks, checkpoint.VERSION, computation.VERSION, __version__, SCHEMA_VERSION
-    return is_moved or is_edited or there != here
+    return is_moved or is_judged_anew or is_edited or there != here
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,8 +182,8 @@ def write(
             length = _write_journal(prepared, folder, new.journal(ranks.rank), taken)
             saved["host"]["real_time"] = saved["host"]["real_time"][0], length
         digest = checkpoint.write_state(new, index.step, ranks.rank, saved)
-    files = {name: one for name, one in index.sources.items() if name != RANK_OF_NODES}
-    renewed = {RANK_OF_NODES, *prepared.identity.edited}
+    files = {name: one for name, one in index.sources.items() if name not in (RANK_OF_NODES, CLASS)}
+    renewed = {RANK_OF_NODES, CLASS, *prepared.identity.edited}
     converted = replace(
         index,
         ranks=ranks.size,
@@ -222,6 +224,8 @@ def _history(
         text = f"from cycle {index.cycle + 1} on: {'; '.join(differences)}"
         found[COMPUTED_DIFFERENTLY] = extended(COMPUTED_DIFFERENTLY, text)
         found[DIFFERENT_FROM] = index.cycle + 1
+    if claim := class_claim.stored_in(prepared.sources):
+        found[CLASS] = claim.continuing(class_claim.stored_in(before)).text
     if DIFFERENT_FROM in found:
         # Runs with the same code must have the same bits, and no single code gives these.
         found["code"] = f"{index.run_id}+{prepared.code}"

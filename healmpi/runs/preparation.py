@@ -54,6 +54,7 @@ from healmpi.node import SLICES, Overlay
 from healmpi.overlay.static import Graph
 from healmpi.overlay.topology import Start
 from healmpi.results import hosting
+from healmpi.results.schema import CLASS
 from healmpi.runs import dry_run, idle_tables, local_data, memory_need, stored_reading, trackers
 from healmpi.settings import UsageError
 from healmpi.transport.clock import Clock
@@ -78,7 +79,8 @@ class Prepared:
     - parts: int64 indices of the training samples of each node; empty if nothing is learnt
     - label_counts: int64 [nodes, classes]
     - clock: defines the length of ticks
-    - sources: digests of the user's files as the first rank read them, see Identity
+    - sources: digests of the user's files as the first rank read them, see Identity. Also what
+      else a resumed run compares with its checkpoint: the ranks of the nodes, and its class
     - code: digest of healmpi's source code as the first rank read it, see provenance.code
     - data: properties of the data for the results file
     - corrected: the corrections that this rank's data have needed
@@ -170,6 +172,8 @@ def prepare(config: Config, ranks: Ranks, sharers: int = 0, keeps_state: bool = 
         if _is_cyclic(config, ranks.size):
             place = cyclic(config.run.nodes, ranks.size), ranks.rank
             sources = {**sources, **hosting.record(place[0].rank_of)}
+    if config.claim:
+        sources = {**sources, CLASS: config.claim}
     nodes = len(place[0].hosted[ranks.rank])
 
     def expected_bytes(sizes: Footprint) -> float:

@@ -21,16 +21,17 @@ from healmpi.job import process
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks, Refused, refresh
 from healmpi.machine import signals
+from healmpi.results import class_claim
 from healmpi.runs import idle_tables, run_one
 from healmpi.runs.memory_need import NeedsMoreRanks
 from healmpi.runs.options import Options
-from healmpi.runs.output_path import disks
+from healmpi.runs.output_path import contents, disks
 from healmpi.runs.output_path.contents import Contents
 from healmpi.runs.output_path.owner import OutputPath
 from healmpi.runs.preparation import Prepared, prepare
 from healmpi.runs.progress import Show
 from healmpi.settings import UsageError
-from healmpi.suites import begun, equal_faults
+from healmpi.suites import begun, classes, equal_faults
 from healmpi.suites.begun import can_spread
 from healmpi.suites.free_ranks import Claims, Report, Reports, remove_claims
 from healmpi.suites.progress import BEGUN, CYCLES, ENDED, SAID, SuiteBar
@@ -117,8 +118,8 @@ def run(
     - verify: whether to check the digests of existing files
     - show: what the first rank prints
 
-    Raises Refused if an existing file is in the way or the folder cannot be created. Also raises
-    Stopped and StepTimeout.
+    Raises Refused if an existing file is in the way or the folder cannot be created, or if a class
+    lacks its data. Also raises Stopped and StepTimeout.
     """
     assert not any(one.needs_tuning() for one in suite.experiments), "see run_tuning.run"
     with ranks.refuse_together():
@@ -134,7 +135,12 @@ def run(
     own = [one for one in suite.experiments if found[one.name] != OTHER]
     if outdated := begun.outdated(own, paths, ranks):
         ranks.of_first(lambda: begun.set_aside(outdated, paths, folder))
-    todo = [one for one in suite.experiments if found[one.name] != DONE or one.name in outdated]
+    done = {name for name, state in found.items() if state == DONE and name not in outdated}
+    if suite.shipped_name in classes.REVISIONS:
+        kept = [paths[one.name] for one in own if one.name not in outdated]
+        was_class = ranks.of_first(lambda: not any(map(_has_broken_class, kept)))
+        suite = classes.judged_suite(suite, done, was_class, ranks)
+    todo = [one for one in suite.experiments if one.name not in done]
     outcomes = {one.name: Outcome(one, is_checked=True) for one in suite.experiments}
     with _unfrozen_afterwards(), SuiteBar(suite, todo, ranks, show) as bar:
         runner = _Runner(ranks, folder, paths, force, limits, lambda report, _: bar.show(report))
@@ -146,6 +152,16 @@ def run(
     if ranks.leads:
         remove_claims(folder, [name for name, one in outcomes.items() if one.is_checked])
     return [*outcomes.values()]
+
+
+def _has_broken_class(out: OutputPath) -> bool:
+    """Whether there is a finished or saved run that was no class, or has broken the rules."""
+    found = out.look(verify=False)
+    is_finished = found.results is not None and found.results.complete
+    if found.running or not (is_finished or found.index):
+        return False
+    claim = class_claim.stored_in(contents.provenance(found, out.folder))
+    return claim is None or bool(claim.breaches)
 
 
 @contextlib.contextmanager

@@ -53,6 +53,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from healmpi.config import continuation
+from healmpi.config.catalogue import DATASETS
 from healmpi.config.configuration import Config, overridden
 from healmpi.config.effects.notes import notes_on
 from healmpi.config.resolution.local import Allgather
@@ -60,7 +61,7 @@ from healmpi.config.sections import OWN_IF_ANY, TaskSection
 from healmpi.files.stored_options import Table
 from healmpi.plugins.finding import path_of
 from healmpi.runs import unused_options
-from healmpi.settings import UsageError, read_toml, toml_value
+from healmpi.settings import UsageError, fields_of, read_toml, toml_value
 from healmpi.suites import tuning_file
 from healmpi.suites.suite_axes import (
     Axis,
@@ -96,6 +97,7 @@ class Experiment:
     - names: axis -> what the user has called its value
     - title, algorithm: the suite's title, and its name for the algorithm
     - tuned: None if the suite has no tuning. Without a choice, `config` has the first candidates
+    - name_in_file: its name without overrides and `--seeds`; empty if the file does not have it
     """
 
     name: str
@@ -105,6 +107,7 @@ class Experiment:
     title: str = ""
     algorithm: str = ""
     tuned: Tuned | None = None
+    name_in_file: str = ""
 
     @property
     def about(self) -> str:
@@ -125,6 +128,7 @@ class Suite:
 
     - spread: one of SPREADS
     - trials: gives the trials for the experiments with these names. Raises UsageError
+    - shipped_name: its name if it is an included suite, else empty
     """
 
     title: str
@@ -132,6 +136,7 @@ class Suite:
     on_overrides: tuple[str, ...] = ()
     spread: str = AUTO
     trials: Callable[[Sequence[str]], Trials] | None = None
+    shipped_name: str = ""
 
     def spreading(self, spread: str | None) -> Suite:
         """The suite with the user's `--spread`, if there is one. Raises UsageError."""
@@ -208,8 +213,9 @@ def from_table(
     names_of = {axis.name: axis.names for axis in axes}
     algorithm_of = _algorithm_namer(axes, forced)
     score = _default_score(places, forced, tuning)
+    last = _sparing_embedded_data(last, places, forced)
     experiments = []
-    for _, called, labels, place in runs:
+    for name_in_file, called, labels, place in runs:
         tuned = None
         if tuning is not None:
             tuned = of_keys[tuning.given.key(place.labels)]
@@ -220,7 +226,14 @@ def from_table(
         names = {axis: known.get(labels[axis], labels[axis]) for axis, known in names_of.items()}
         algorithm = algorithm_of(place.labels)
         experiments.append(
-            replace(experiment, names=names, title=title, algorithm=algorithm, tuned=tuned)
+            replace(
+                experiment,
+                names=names,
+                title=title,
+                algorithm=algorithm,
+                tuned=tuned,
+                name_in_file=name_in_file,
+            )
         )
     for called, stored in _in_folder(out, unknown, list(places)).items():
         with _naming(called):
@@ -233,7 +246,41 @@ def from_table(
     trials = functools.partial(
         Trials, name, overrides, ranks, out=out, seeds=seeds, table=table, last=last
     )
-    return Suite(title, tuple(experiments), tuple(notes), _spread(table), trials)
+    shipped_name = name if name in shipped() else ""
+    return Suite(title, tuple(experiments), tuple(notes), _spread(table), trials, shipped_name)
+
+
+def seeds_of_experiments(name: str) -> dict[str, int]:
+    """The seed of each experiment of a suite with an axis of seeds, by the experiment's name."""
+    places = _places(read(name))
+    return {called: options_in(place.table())["run.seed"] for called, place in places.items()}
+
+
+def _sparing_embedded_data(
+    last: Callable[[dict[str, Any]], dict[str, Any]],
+    places: Mapping[str, Place],
+    forced: Mapping[str, Any],
+) -> Callable[[dict[str, Any]], dict[str, Any]]:
+    """Extend `last`, so that an override of `data.folder` skips the data sets that read no folder.
+
+    Class A needs that, with MNIST beside the embedded Spambase. If no data set of the suite reads
+    a folder, the override stays, and is refused.
+    """
+    if "data.folder" not in forced or "data.dataset" in forced:
+        return last
+    datasets = [options_in(place.table()).get("data.dataset") for place in places.values()]
+    embedded = [name for name, kind in DATASETS.items() if "folder" not in fields_of(kind.Settings)]
+    if all(dataset in embedded for dataset in datasets):
+        return last
+
+    def without_folder(table: dict[str, Any]) -> dict[str, Any]:
+        table = last(table)
+        data = table_in(table, "data")
+        if data.get("dataset") not in embedded:
+            return table
+        return table | {"data": {name: value for name, value in data.items() if name != "folder"}}
+
+    return without_folder
 
 
 def _default_score(

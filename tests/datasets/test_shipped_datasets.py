@@ -112,7 +112,7 @@ def test_the_four_idx_files_are_read_packed_or_plain(tmp_path, packed):
     )
 
 
-@pytest.mark.parametrize("place", ["", "raw", "MNIST/raw"])
+@pytest.mark.parametrize("place", ["", "raw", "MNIST/raw", "mnist"])
 def test_the_four_idx_files_are_read_under_both_of_their_names_and_where_torchvision_puts_them(
     tmp_path, place
 ):
@@ -149,6 +149,19 @@ def test_a_folder_of_fashion_mnist_is_not_mistaken_for_mnist(tmp_path):
     assert len(load(FashionMnist, 1, folder=str(tmp_path)).train_y) == 40
     with pytest.raises(UsageError, match=r"directly or in MNIST/raw"):
         load(Mnist, 1, folder=str(tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("digits", "clothes"),
+    [("MNIST/raw", "FashionMNIST/raw"), ("mnist", "fashion-mnist"), ("", "fashion-mnist")],
+)
+def test_one_folder_holds_mnist_and_fashion_mnist(tmp_path, digits, clothes):
+    for place in (digits, clothes):
+        (tmp_path / place).mkdir(parents=True, exist_ok=True)
+        write_folder(tmp_path / place, True)
+    for kind, place in ((Mnist, digits), (FashionMnist, clothes)):
+        files = kind(kind.Settings(folder=str(tmp_path))).files()
+        assert files == tuple(tmp_path / place / f"{name}.gz" for name in IDX_NAMES)
 
 
 def test_a_folder_without_the_idx_files_is_rejected(tmp_path):

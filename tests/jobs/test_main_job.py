@@ -26,6 +26,10 @@ def test_the_main_job_learns_digits_through_the_crash_of_both_hubs(tmp_path):
     assert done.code == 0, done.out + done.err
     assert HEALING in done.out and "heal+ (8 nodes, 12 cycles):" in done.out, done.out
 
+    statements = re.findall(r"^main-\S+: (.*)", done.out, re.MULTILINE)
+    assert len(statements) == 2, done.out
+    assert all(text.startswith("not the main job, because run.cycles = 12") for text in statements)
+
     (names,) = re.findall(r"^results, VALID: (\S+) (\S+)$", done.out, re.MULTILINE)
     paths = [tmp_path / name for name in names]
     assert paths[0].with_suffix(".png").read_bytes().startswith(b"\x89PNG")

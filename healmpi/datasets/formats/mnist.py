@@ -98,8 +98,7 @@ class _IdxFolder(Data):
         folder = path_of(self.settings.folder or self.debian_folder)
         if not folder.is_dir():
             raise self.settings.refusal("folder", _NO_FOLDER)
-        find = partial(idx.find, self.settings, folder, self.torchvision_folder)
-        return tuple(map(find, idx.IDX_NAMES))
+        return idx.find(self.settings, folder, (f"{self.torchvision_folder}/raw", self.name))
 
     def samples(self) -> int:
         """The number of training samples; both data sets have 60,000."""

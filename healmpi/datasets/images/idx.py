@@ -26,15 +26,31 @@ IDX_NAMES = (
 _CLASSES = 10
 
 
-def find(settings: Section, folder: Path, torchvision_folder: str, name: str) -> Path:
-    """One of IDX_NAMES, in a folder or where torchvision puts it below. Raises UsageError."""
-    for place in (folder, folder / "raw", folder / torchvision_folder / "raw"):
-        for spelling in (name, name.replace("-idx", ".idx")):
-            for path in filter(Path.is_file, (place / f"{spelling}.gz", place / spelling)):
-                return path
-    where = f"directly or in {torchvision_folder}/raw"
-    allowed = f"expected a folder that contains {name} or {name}.gz, {where}"
-    raise settings.refusal("folder", allowed, str(folder))
+def find(settings: Section, folder: Path, subfolders: Sequence[str]) -> tuple[Path, ...]:
+    """The files with IDX_NAMES, all from the same place. Raises UsageError.
+
+    - subfolders: the usual ones of this data set. They come before the folder itself, whose files
+      may be those of another data set with the same names
+    """
+    places = [folder / name for name in (*subfolders, ".", "raw")]
+    fullest = max(map(_files_in, places), key=len)
+    for name in IDX_NAMES:
+        if name not in fullest:
+            where = f"directly or in {' or '.join(subfolders)}"
+            allowed = f"expected a folder that contains {name} or {name}.gz, {where}"
+            raise settings.refusal("folder", allowed, str(folder))
+    return tuple(fullest.values())
+
+
+def _files_in(place: Path) -> dict[str, Path]:
+    """Those of IDX_NAMES that a folder has, in their order, each with its file."""
+    files = {}
+    for name in IDX_NAMES:
+        spellings = name, name.replace("-idx", ".idx")
+        paths = (place / f"{spelling}{ending}" for spelling in spellings for ending in (".gz", ""))
+        if path := next(filter(Path.is_file, paths), None):
+            files[name] = path
+    return files
 
 
 def load(reading: Reading, files: Sequence[Path], seed: int) -> Dataset:
