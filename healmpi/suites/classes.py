@@ -12,12 +12,13 @@ from pathlib import Path
 from typing import Any
 
 from healmpi.config.configuration import Config
+from healmpi.config.identity import decides
 from healmpi.files.stored_options import by_name
 from healmpi.job.process import note
 from healmpi.job.ranks import Ranks
 from healmpi.results import class_claim
 from healmpi.results.class_claim import MAIN, Claim
-from healmpi.settings import plural, toml_value
+from healmpi.settings import NOTHING, plural, toml_value
 from healmpi.suites import class_data, suite_file
 from healmpi.suites.suite_file import NEVER, Experiment, Suite
 
@@ -155,10 +156,12 @@ def _changed_options(config: Config, fixed: Config, seeds: Sequence[int]) -> lis
     """
     values = by_name(config.to_table())
     of_class = by_name(fixed.to_table())
+    # An option such as run.placement changes no result, but it changes the times.
+    idle = {option for option in config.unused if decides(option) != NOTHING}
     changed = [
         option
         for option, value in values.items()
-        if value != of_class.get(option) and option not in config.unused
+        if value != of_class.get(option) and option not in idle
         if not _may_change(option, values, of_class)
     ]
     # One override, such as another algorithm, can change many automatic values.
