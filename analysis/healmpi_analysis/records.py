@@ -18,8 +18,8 @@ import pandas as pd
 from healmpi_analysis import judging, settings, terminal, workers
 from healmpi_analysis.errors import AnalysisError, Damage, TooManyOpen, Unreachable
 from healmpi_analysis.files.stored_options import given_in
-from healmpi_analysis.results import class_claim, reader
 from healmpi_analysis.results.caveats import Conditions
+from healmpi_analysis.results.class_claim import Claim, of_results, reader
 from healmpi_analysis.results.curves import RULE
 from healmpi_analysis.results.peer_log import is_peer_log
 from healmpi_analysis.results.scores import AVERAGED, OWN, StoredScore, prefix_in
@@ -162,9 +162,9 @@ class Record:
         return said if isinstance(said, dict) else {}
 
     @functools.cached_property
-    def claim(self) -> class_claim.Claim | None:
+    def claim(self) -> Claim | None:
         """The benchmark class as which the run was started, if any."""
-        return class_claim.of_results(self.facts.provenance, self.facts.complete, self.valid)
+        return of_results(self.facts.provenance, self.facts.complete, self.valid)
 
     @functools.cached_property
     def scenario(self) -> str:

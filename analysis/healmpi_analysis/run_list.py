@@ -7,7 +7,7 @@ from pathlib import Path
 from healmpi_analysis import __version__, formatting, page
 from healmpi_analysis.groups import Group, differences, name_of
 from healmpi_analysis.records import Reading, Record, by
-from healmpi_analysis.results import class_claim
+from healmpi_analysis.results.class_claim import Claim, statement
 
 HEADING = "Runs in this report"
 
@@ -38,7 +38,7 @@ def problems(reading: Reading, used: Sequence[Record]) -> str:
 
 def class_statements(records: Sequence[Record]) -> list[str]:
     """Return a sentence for each benchmark class among the runs: whether they are that class."""
-    of_class: dict[tuple[str, int], list[class_claim.Claim]] = {}
+    of_class: dict[tuple[str, int], list[Claim]] = {}
     for record in records:
         if claim := record.claim:
             of_class.setdefault((claim.name, claim.revision), []).append(claim)
@@ -49,7 +49,7 @@ def class_statements(records: Sequence[Record]) -> list[str]:
             if len(claims) == len(records)
             else f"{len(claims)} of the {len(records)} runs:"
         )
-        sentences.append(f"{subject} {class_claim.statement(claims)}.")
+        sentences.append(f"{subject} {statement(claims)}.")
     return sentences
 
 
@@ -69,9 +69,7 @@ def _verdicts(reading: Reading) -> str:
     reasons = [(one.path, one.facts.verdict, "; ".join(one.facts.reasons) or "-") for one in bad]
     incidents = [(one.path, text) for one in records for text in one.incidents]
     breaches = [
-        (one.path, class_claim.statement([one.claim]))
-        for one in records
-        if one.claim and one.claim.breaches
+        (one.path, statement([one.claim])) for one in records if one.claim and one.claim.breaches
     ]
     foreign = [(path,) for path in reading.foreign]
     for rows, what, headers in (

@@ -37,8 +37,8 @@ HEADLINE = "results.headline"
 CYCLES, CRASH, EVALUATION = "run.cycles", "faults.crash_cycle", "evaluation.every"
 """The options with which a class that has HEADLINE may run longer, for a narrower interval."""
 
-MAIN_ALGORITHMS = ("heal", "heal+")
-"""The main job may run either of these."""
+MAIN_VARIANT = "heal+"
+"""The algorithm of the main job's second run, see jobs/main.py."""
 
 TF32_VARIABLES = ("TORCH_ALLOW_TF32_CUBLAS_OVERRIDE", "NVIDIA_TF32_OVERRIDE")
 """If one of these is 1, a GPU may multiply with fewer bits than float32 has."""
@@ -79,15 +79,8 @@ def judged_suite(suite: Suite, done: Collection[str], was_class: bool, ranks: Ra
 def judged_main_job(config: Config, main_file: Path, ranks: Ranks) -> Config:
     """Like `judged_suite`, for a run of the main job. main_file: the included jobs/main.toml."""
     ranks.of_first(lambda: class_data.check([config]))
-    algorithm = config.run.algorithm
-    run = algorithm if algorithm in MAIN_ALGORITHMS else MAIN_ALGORITHMS[0]
-
-    def changes() -> list[str]:
-        fixed = Config.load(str(main_file), [f"run.algorithm={run}"]).resolve()
-        return _changed_options(config, fixed, [fixed.run.seed])
-
-    claim = Claim(MAIN, REVISIONS[MAIN], run, runs=1)
-    claim = claim.breaking(*ranks.of_first(changes), *_tf32([config], ranks))
+    text = ranks.of_first(lambda: _claim_of_main_job(config, main_file).text)
+    claim = class_claim.parsed(text).breaking(*_tf32([config], ranks))
     _note_breaches([claim])
     return replace(config, claim=claim.text)
 
@@ -134,6 +127,14 @@ def _claims(suite: Suite, experiments: Sequence[Experiment], ranks: int) -> list
             breaches = [f"the class has no run called {experiment.name}"]
         claims.append(Claim(name, REVISIONS[name], run, len(seed_of), tuple(breaches)))
     return claims
+
+
+def _claim_of_main_job(config: Config, main_file: Path) -> Claim:
+    """Compare a run with the main job. Either of its two runs counts as the whole job."""
+    variant = [f"run.algorithm={MAIN_VARIANT}"] if config.run.algorithm == MAIN_VARIANT else []
+    fixed = Config.load(str(main_file), variant).resolve()
+    breaches = _changed_options(config, fixed, [fixed.run.seed])
+    return Claim(MAIN, REVISIONS[MAIN], fixed.run.algorithm, runs=1, breaches=tuple(breaches))
 
 
 def _wrong_ranks(name: str, config: Config, ranks: int) -> list[str]:
