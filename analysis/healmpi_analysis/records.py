@@ -18,8 +18,9 @@ import pandas as pd
 from healmpi_analysis import judging, settings, terminal, workers
 from healmpi_analysis.errors import AnalysisError, Damage, TooManyOpen, Unreachable
 from healmpi_analysis.files.stored_options import given_in
+from healmpi_analysis.results import reader
 from healmpi_analysis.results.caveats import Conditions
-from healmpi_analysis.results.class_claim import Claim, of_results, reader
+from healmpi_analysis.results.class_claim import Claim, of_results
 from healmpi_analysis.results.curves import RULE
 from healmpi_analysis.results.peer_log import is_peer_log
 from healmpi_analysis.results.scores import AVERAGED, OWN, StoredScore, prefix_in

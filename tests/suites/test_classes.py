@@ -12,7 +12,7 @@ import pytest
 from healmpi_analysis.report import make_report
 from support.launch import ROOT, healmpi, healmpi_mpi, sets
 
-from healmpi.cli import class_lines
+from healmpi.cli import class_lines, dispatch
 from healmpi.config.configuration import Config
 from healmpi.datasets.images.idx import IDX_NAMES
 from healmpi.job.ranks import Ranks, Refused
@@ -312,6 +312,26 @@ def test_a_copy_of_a_class_is_none_and_its_results_do_not_become_one(tmp_path):
     assert "class S" not in copy.out + info.describe(tmp_path / "S" / f"{RUN}.h5")
     again = healmpi("suite", "S", "--only", RUN, "-o", "S", cwd=tmp_path)
     assert "not class S, because the results were not started as revision 1" in again.out
+
+
+def test_a_class_without_a_headline_prints_a_command_that_keeps_the_class(
+    tmp_path, monkeypatch, capsys
+):
+    """Here class C is a tiny suite, with too few cycles for an interval."""
+    base = {
+        "run": {"nodes": 4, "cycles": 6},
+        "faults": {"crash_cycle": 4, "crash_hubs": "all"},
+        "data": {"dataset": "synthetic", "samples": 100},
+        "results": {"headline": True},
+    }
+    monkeypatch.setattr(suite_file, "read", lambda name: {"base": base, "axes": {"seed": [1]}})
+    assert dispatch.main(["suite", "C", "-o", str(tmp_path / "C")]) == 0
+    out = capsys.readouterr().out
+    (advice,) = [line for line in out.splitlines() if line.startswith("    healmpi suite")]
+    assert dispatch.main(shlex.split(advice)[1:]) == 0
+    assert "\nclass C, revision 2\nresults: " in capsys.readouterr().out
+    with h5py.File(tmp_path / "C-9-cycles" / "s1.h5") as file:
+        assert file["cycles/cycle"][-1] == 9
 
 
 def test_what_any_job_of_a_resumed_run_has_broken_stays_broken(tmp_path):
