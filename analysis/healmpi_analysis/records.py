@@ -20,6 +20,7 @@ from healmpi_analysis.errors import AnalysisError, Damage, TooManyOpen, Unreacha
 from healmpi_analysis.files.stored_options import given_in
 from healmpi_analysis.results import reader
 from healmpi_analysis.results.caveats import Conditions
+from healmpi_analysis.results.class_claim import Claim, of_results
 from healmpi_analysis.results.curves import RULE
 from healmpi_analysis.results.peer_log import is_peer_log
 from healmpi_analysis.results.scores import AVERAGED, OWN, StoredScore, prefix_in
@@ -160,6 +161,11 @@ class Record:
         except TypeError, ValueError:
             return {}
         return said if isinstance(said, dict) else {}
+
+    @functools.cached_property
+    def claim(self) -> Claim | None:
+        """The benchmark class as which the run was started, if any."""
+        return of_results(self.facts.provenance, self.facts.complete, self.valid)
 
     @functools.cached_property
     def scenario(self) -> str:
