@@ -70,6 +70,8 @@ def figures(file: Upgraded) -> dict[str, float]:
         if "bare_s" in ranks:
             found["bare_s"] = ranks["bare_s"][0]
             found["bare_ratio"] = found["bare_s"] / found["averaging_s"]
+    if (of_warm_up := cycles.seconds[file["cycles/cycle"][:] < 1]).size:
+        found["overlay_s"] = of_warm_up[-1]
     is_after = file["cycles/cycle"][:] >= _first_fault(file)
     if (whole_again := np.flatnonzero(cycles.is_whole[is_after])).size:
         found["healing_cycles"] = whole_again[0] + 1

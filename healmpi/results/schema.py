@@ -567,6 +567,7 @@ _OTHER_FIGURES = {
 
 HEADLINE_FIGURES = {
     "peak_memory_mb": ("MB", "largest `peak_memory_bytes` of a rank; this and the following figures need `results.headline`"),
+    "overlay_s": ("s", "wall time of the last warm-up cycle, which has only a step of the overlay"),
     "healing_cycles": ("cycle", "cycles from the first fault until all hubs average together again and each live node gets an average"),
     "healing_s": ("s", "wall time of the `healing_cycles`, without evaluation"),
     "allreduce_s": ("s", "trimmed mean of the wall time of a plain MPI_Allreduce of one model for each rank; only on several ranks"),

@@ -5,7 +5,7 @@ import subprocess
 
 import h5py
 import pytest
-from support.launch import SUPPORT, healmpi_mpi, mpirun, run_command, sets
+from support.launch import SUPPORT, healmpi, healmpi_mpi, mpirun, run_command, sets
 from support.results.results_sample import (
     config,
     finish,
@@ -106,6 +106,15 @@ def test_a_headline_with_a_wide_interval_is_not_given(tmp_path):
     assert notes_in(tmp_path)[-1].startswith(
         "there is no headline figure: its interval is +-17.2 %, and the limit 10 %."
     )
+
+
+def test_the_overlay_takes_the_time_of_the_last_warm_up_cycle(tmp_path):
+    options = sets("model.hidden=[4]", "run.cycles=2", "faults.crash_cycle=2")
+    assert healmpi("suite", "C", *options, "-o", "C", cwd=tmp_path).code == 0
+    with h5py.File(tmp_path / "C/heal-s1.h5") as file:
+        seconds = file["cycles/seconds"][list(file["cycles/cycle"]).index(0)]
+        expected = seconds.sum() - seconds[:, PHASES.index("evaluation")].sum()
+        assert file["summary/overlay_s"][()] == pytest.approx(expected, rel=1e-5)
 
 
 def test_a_run_that_does_not_heal_has_no_time_to_heal(tmp_path):
