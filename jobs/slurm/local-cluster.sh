@@ -2,12 +2,14 @@
 # Starts a real Slurm on this machine, to test job scripts. The default partition has four nodes of
 # two cores. The partition `threads` has two nodes of two cores with two threads each.
 # Needs root, but neither systemd nor cgroups. Starts in a few seconds and writes only to DIR.
+# Daemons and jobs have a PID namespace of their own, so they neither see nor signal other processes.
+# Each node has its own content in DIR/disk, like a local disk. From outside, that is DIR/disk.NODE.
 #
 #   jobs/slurm/local-cluster.sh install          installs Debian's packages if they are missing
 #   jobs/slurm/local-cluster.sh start DIR [PID]  returns when all nodes are idle. The cluster ends
 #                                                when process PID ends
 #   export SLURM_CONF=DIR/slurm.conf             makes sinfo, sbatch, srun and squeue use it
-#   jobs/slurm/local-cluster.sh stop DIR         ends all daemons, jobs and their processes
+#   jobs/slurm/local-cluster.sh stop DIR         ends the namespace, with all daemons and jobs
 #
 # The job scripts ask for larger machines; docs/clusters.md has the options that make them fit.
 # Exit code 77: Slurm cannot run on this machine; the reason is on stderr.
@@ -18,11 +20,17 @@ set -euo pipefail
 # and 3, so that each core has one CPU that exists on a machine with only two.
 TWO_THREADS="package:1 core:2 pu:2(indexes=0,2,1,3)"
 
+# Runs a command as the first process of a new PID namespace, with a /proc that shows only this
+# namespace. When the first process ends, Linux kills all others in it.
+IN_NAMESPACE=(unshare --pid --fork --kill-child --mount-proc)
+
 main() {
     case "${1:-}" in
         install) install_slurm ;;
         start) start "${2:?which folder?}" "${3:-}" ;;
         stop) stop "${2:?which folder?}" ;;
+        keep) keep "$2" "$3" ;;  # this command and the next are steps of `start`
+        first-process) first_process "$2" ;;
         *) sed -n '2,/^set/{/^set/d;s/^# \{0,1\}//;p}' "$0"; exit 2 ;;
     esac
 }
@@ -42,16 +50,42 @@ install_slurm() {
         impossible "apt-get could not install slurmctld, slurmd and slurm-client"
 }
 
-start() {
+start() {  # DIR OWNER
+    local owner=$2 why
+    [[ "$owner" =~ ^([1-9][0-9]*)?$ ]] || { echo "PID = '$owner' is not allowed: expected the id of a process" >&2; exit 2; }
     [ "$(id -u)" = 0 ] || impossible "the daemons must be started by root"
     installed || impossible "not installed: bash jobs/slurm/local-cluster.sh install"
+    why=$("${IN_NAMESPACE[@]}" true 2>&1) ||
+        impossible "it needs a PID namespace, which cannot be made ($why); a container needs the capability SYS_ADMIN"
     mkdir -p "$1"
     dir=$(cd "$1" && pwd)
     [ ! -e "$dir/slurm.conf" ] || { echo "$dir has a cluster already" >&2; exit 2; }
+    touch "$dir/cluster.running" "$dir/cluster.lock"
     trap 'stop "$dir"' EXIT
     configure
-    guard "${2:-$$}" &  # without PID: stop the cluster if this script is killed during the start
-    guard=$!
+    setsid flock "$dir/cluster.lock" bash "$0" keep "$dir" "$owner" < /dev/null > "$dir/cluster.out" 2>&1 &
+    await "the nodes" nodes_are_idle
+    trap - EXIT
+}
+
+# Run the namespace until `stop` removes the file cluster.running, or the owner ends. The end of the
+# loop closes the standard input of the first process.
+keep() {  # DIR OWNER
+    dir=$1
+    trap remove_configuration EXIT
+    while [ -e "$dir/cluster.running" ] && { [ -z "$2" ] || kill -0 "$2"; }; do sleep 0.2; done |
+        "${IN_NAMESPACE[@]}" bash "$0" first-process "$dir"
+}
+
+# Start the daemons, and wait until the standard input is closed. Meanwhile bash reaps orphans.
+first_process() {  # DIR
+    dir=$1
+    [ $$ = 1 ] || { echo "first-process is a step of the command start" >&2; exit 2; }
+    start_daemons &
+    cat > /dev/null
+}
+
+start_daemons() {
     # --force: munged otherwise rejects folders that other users cannot read, such as pytest's.
     daemon munged munged --foreground --force --socket="$dir/munge.socket" --key-file="$dir/munge.key" --pid-file="$dir/munged.pid" \
         --log-file="$dir/munged.log" --seed-file="$dir/munge.seed"
@@ -60,14 +94,14 @@ start() {
     await "slurmctld" timeout 2 scontrol ping
     for node in n1 n2 n3 n4; do start_node "$node"; done
     for node in t1 t2; do HWLOC_SYNTHETIC="$TWO_THREADS" start_node "$node"; done
-    await "the nodes" nodes_are_idle
-    [ -n "${2:-}" ] || kill "$guard"
-    trap - EXIT
+    touch "$dir/cluster.started"
 }
 
 start_node() {  # NAME   PMIx finds the ranks of a node only if it knows the node by Slurm's name
-    mkdir -p "$dir/tmp.$1"
-    PMIX_HOSTNAME="$1" daemon "$1" slurmd -D -N "$1" -f "$dir/slurm.conf"
+    mkdir -p "$dir/tmp.$1" "$dir/disk.$1" "$dir/disk"
+    # shellcheck disable=SC2016
+    local with_disk=(unshare --mount sh -c 'mount --no-mtab --bind "$1" "$2" && shift 2 && exec "$@"' sh "$dir/disk.$1" "$dir/disk")
+    PMIX_HOSTNAME="$1" daemon "$1" "${with_disk[@]}" slurmd -D -N "$1" -f "$dir/slurm.conf"
 }
 
 configure() {
@@ -84,7 +118,7 @@ while len(held) < 7:
         held.append(socket.create_server(("127.0.0.1", random.choice(free or [0]))))
 print(*(one.getsockname()[1] for one in held), sep="\n")')
     (umask 077; head -c 128 /dev/urandom > "$dir/munge.key")
-    rm -rf "$dir/state" "$dir"/spool.??
+    rm -rf "$dir/state" "$dir"/spool.?? "$dir/cluster.started"
     mkdir -p "$dir/state"
     cat > "$dir/slurm.conf" <<CONF
 ClusterName=healmpi
@@ -130,9 +164,9 @@ CONF
     export SLURM_CONF="$dir/slurm.conf"
 }
 
-daemon() {  # NAME COMMAND...   `stop` finds the process by the variable HEALMPI_CLUSTER
+daemon() {  # NAME COMMAND...
     local name=$1; shift
-    HEALMPI_CLUSTER="$dir" SLURM_CONF="$dir/slurm.conf" setsid "$@" < /dev/null > "$dir/$name.out" 2>&1 &
+    setsid "$@" < /dev/null > "$dir/$name.out" 2>&1 &
 }
 
 await() {  # WHAT COMMAND...
@@ -143,44 +177,19 @@ await() {  # WHAT COMMAND...
     done
 }
 
-nodes_are_idle() { [ "$(timeout 5 sinfo -h -N -t idle -o %N | sort -u | wc -l)" = 6 ]; }
-
-guard() {  # PID   stop the cluster when this process has ended
-    # shellcheck disable=SC2016
-    HEALMPI_CLUSTER="$dir" exec setsid bash -c 'tail --pid="$1" --sleep-interval=0.3 -f /dev/null; exec bash "$2" stop "$3"' guard "$1" "$0" "$dir" \
-        < /dev/null > /dev/null 2>&1
+nodes_are_idle() {
+    [ -e "$dir/cluster.started" ] && [ "$(timeout 5 sinfo -h -N -t idle -o %N | sort -u | wc -l)" = 6 ]
 }
 
-stop() {
-    dir=$(cd "$1" && pwd) || exit 0
-    [ -e "$dir/slurm.conf" ] || return 0
-    local signal until
-    # slurmstepd ignores TERM.
-    for signal in TERM:1 KILL:3; do
-        end_all "${signal%:*}"
-        until=$((SECONDS + ${signal#*:}))
-        while [ -n "$(ours)" ] && [ "$SECONDS" -lt "$until" ]; do sleep 0.1; done
-    done
-    rm -f "$dir/slurm.conf" "$dir/munge.key" "$dir/munge.socket"
+stop() {  # DIR
+    [ -e "$1/cluster.lock" ] || return 0
+    dir=$(cd "$1" && pwd)
+    rm -f "$dir/cluster.running"
+    # `keep` holds the lock until no process of the namespace is left.
+    flock --wait 60 "$dir/cluster.lock" true || { echo "the cluster in $dir has not ended in 60 s" >&2; exit 1; }
+    remove_configuration
 }
 
-# Print the ids of all processes of the cluster. Daemons and the guard have HEALMPI_CLUSTER in their
-# environment, and processes of jobs have a job id and our configuration. slurmstepd overwrites its
-# environment, but has our log file open.
-ours() {
-    {
-        marked "HEALMPI_CLUSTER=$dir" /proc/[0-9]*/environ
-        # shellcheck disable=SC2046  # one word per file is intended
-        marked "SLURM_JOB_ID=[0-9]*" $(marked "SLURM_CONF=$dir/slurm.conf" /proc/[0-9]*/environ)
-        grep -lsx slurmstepd /proc/[0-9]*/comm | sed 's/comm$/fd/' | xargs -r -I {} find {} -lname "$dir/*" 2> /dev/null
-    } | cut -d / -f 3 | sort -u | grep -vx $$
-}
-
-marked() { grep -lszx "$@" /dev/null; }
-
-end_all() {
-    local process
-    for process in $(ours); do kill -"$1" "$process" 2> /dev/null || true; done
-}
+remove_configuration() { rm -f "$dir/cluster.running" "$dir/slurm.conf" "$dir/munge.key" "$dir/munge.socket"; }
 
 main "$@"

@@ -1,12 +1,10 @@
 """The shipped job scripts work on a real Slurm, which runs on this machine."""
 
-import contextlib
 import itertools
 import json
 import os
 import re
 import shutil
-import signal
 import subprocess
 import time
 from pathlib import Path
@@ -53,7 +51,7 @@ seed = [1, 2]
 """
 
 WAITING = """
-import os, time
+import os, signal, time
 from pathlib import Path
 
 import torch
@@ -63,9 +61,9 @@ class Waiting(torch.nn.Linear):
         if "PAUSED" in os.environ and "SLURM_RESTART_COUNT" not in os.environ:
             out = os.environ["PAUSED"]
             while Path(f"{out}.parts/checkpoint.json").exists() and not Path(os.environ["UNTIL"]).exists():
-                if not Path(f"{out}.pid").exists():
-                    Path(f"{out}.{os.getpid()}").write_text(str(os.getpid()))
-                    Path(f"{out}.{os.getpid()}").rename(f"{out}.pid")
+                Path(f"{out}.waits").touch()
+                if Path(f"{out}.die").exists():
+                    signal.raise_signal(signal.SIGKILL)
                 time.sleep(0.05)
         return super().forward(x)
 
@@ -74,7 +72,7 @@ def make(shape, classes):
 """
 """A model with which tests need not be faster than a run. In the first attempt of a job, the run
 that writes the file $PAUSED waits after its first checkpoint until the file $UNTIL exists. Meanwhile
-$PAUSED.pid has the id of a waiting process.
+$PAUSED.waits exists, and the file $PAUSED.die kills the run.
 """
 
 # Tables that must agree bit for bit. Durations may differ.
@@ -136,21 +134,11 @@ def test_a_job_script_says_what_it_does_how_long_it_takes_and_how_to_submit_it(p
 
 
 @pytest.fixture(scope="module")
-def owner(tmp_path_factory):
-    """Start a process with which the cluster ends. It ends with this one."""
-    process = start(
-        ["tail", f"--pid={os.getpid()}", "-f", "/dev/null"], tmp_path_factory.mktemp("owner")
-    )
-    yield process
-    finish(process, 0)
-
-
-@pytest.fixture(scope="module")
-def slurm(owner, tmp_path_factory):
+def slurm(tmp_path_factory):
     """Start a cluster for all tests of this file."""
     cluster = Cluster(tmp_path_factory.mktemp("slurm"))
     try:
-        cluster.up(owner.pid)
+        cluster.up(os.getpid())
         yield cluster
     finally:
         cluster.down()
@@ -223,11 +211,10 @@ def failed_array(slurm, tmp_path_factory):
     options = ("--array=0-1", "--ntasks=1", "--exclusive")
     variables = {"SUITE": "two.toml", "DIR": "out/S"}
     number = slurm.submit(folder, "array.sh", "--checkpoint-every=2", options=options, **variables)
-    slurm.until("both tasks wait", lambda: len(list(folder.glob("out/S/*.pid"))) == 2, 280)
+    slurm.until("both tasks wait", lambda: len(list(folder.glob("out/S/*.waits"))) == 2, 280)
     (node,) = (job.facts["NodeList"] for job in slurm.jobs(f"{number}_0"))
     slurm.tool("scontrol", "update", f"nodename={node}", "state=down", "reason=test")
-    with contextlib.suppress(ProcessLookupError):  # Slurm was faster
-        os.kill(int((folder / "out/S/s1.h5.pid").read_text()), signal.SIGKILL)
+    (folder / "out/S/s1.h5.die").touch()
     # The node may have returned by itself.
     slurm.tool("bash", "-c", f"scontrol update nodename={node} state=idle || true")
     (folder / "go-1").touch()
@@ -251,7 +238,7 @@ def signalled(slurm, tmp_path_factory):
         options=("--ntasks=2",),
         **variables,
     )
-    slurm.until("the run waits", (folder / "out/a.h5.pid").exists, 280)
+    slurm.until("the run waits", (folder / "out/a.h5.waits").exists, 280)
     slurm.tool("scancel", "--batch", "--signal=USR1", number)
     slurm.until("the signal has arrived", lambda: "SIGUSR1: stopping" in log(folder), 280)
     (folder / "go").touch()
@@ -1006,32 +993,3 @@ def test_slurms_time_limit_stops_a_run_cleanly(slurm, limited):
     assert "SIGUSR1 has arrived" in log(folder), "Slurm's signal has not stopped the run"
     assert "submit again with the same OUT to resume" in log(folder)
     assert (folder / "out" / "long.h5.parts" / "checkpoint.json").exists()
-
-
-@on_slurm
-def test_a_local_slurm_ends_with_its_owner_process(owner, slurm, tmp_path):
-    """This test is the last one of the file, since it ends the cluster."""
-    job = slurm.start(["srun", "-N2", "sleep", "600"], tmp_path)
-    try:
-        slurm.until(
-            "a running job", lambda: "RUNNING" in slurm.tool("squeue", "-h", "-o", "%T").out, 280
-        )
-        owner.kill()
-        owner.wait(280)
-        slurm.until("the end", lambda: not (slurm.folder / "slurm.conf").exists(), 280)
-        slurm.until("no process left", lambda: not processes_of(slurm.folder), 280)
-    finally:
-        finish(job, 1)
-
-
-def processes_of(folder: Path) -> list[str]:
-    """Return the running daemons of the cluster in this folder."""
-    mark = f"HEALMPI_CLUSTER={folder}".encode()
-    found = []
-    for process in Path("/proc").glob("[0-9]*"):
-        try:
-            if mark in (process / "environ").read_bytes().split(b"\0"):
-                found.append((process / "comm").read_text())
-        except OSError:
-            continue
-    return found

@@ -35,12 +35,13 @@ def client() -> None:
     server.sendmsg(
         [b"fork " + wanted.encode()], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, numbers)]
     )
-    forked = int.from_bytes(server.recv(4), sys.byteorder)
+    server.recv(4)  # the process is forked
 
     def forward(number: int, frame: object) -> None:
+        """Ask the server to send the signal: this client may be in another PID namespace."""
         try:
-            os.kill(forked, number)
-        except ProcessLookupError:
+            server.send(bytes([number]), _socket.MSG_NOSIGNAL)
+        except ConnectionError:
             pass  # it has just ended, and its exit code is on the way
 
     for number in (_signal.SIGHUP, _signal.SIGINT, _signal.SIGTERM, _signal.SIGUSR1):
@@ -167,8 +168,13 @@ def _accept(listener: int) -> tuple[int, list[int]] | None:
             elif key.data not in clients:
                 pass  # its process has ended, as another event of this round has shown
             elif key.fileobj is clients[key.data]:
-                events.unregister(key.fileobj)  # the client was killed
-                os.kill(key.data, signal.SIGKILL)
+                numbers = b""
+                with contextlib.suppress(ConnectionError):
+                    numbers = key.fileobj.recv(100)
+                if not numbers:
+                    events.unregister(key.fileobj)  # the client was killed
+                for number in numbers or [signal.SIGKILL]:
+                    os.kill(key.data, number)
             else:
                 events.unregister(key.fileobj)
                 os.close(key.fd)
