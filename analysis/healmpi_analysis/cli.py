@@ -6,6 +6,7 @@
     healmpi-report published DIR          compare runs with published numbers
     healmpi-report export RUN -o FOLDER   write CSV files or TensorBoard event files
     healmpi-report bench FILE             make a page from files of `healmpi bench`
+    healmpi-report headline DIR           draw the headline of class C against the ranks
 
 Exit codes: 0 success; 2 nothing could be read, or an option is wrong; 130 interrupted. `compare`
 also returns 3 if B is incomplete, less accurate or slower, or if results that must be identical
@@ -150,7 +151,8 @@ def _add_report(parser: argparse.ArgumentParser) -> None:
         "`healmpi-report healing FILE` only draws who was hub when; "
         "`healmpi-report compare A B` compares two files or folders; `healmpi-report "
         "published DIR` compares runs with published numbers; `healmpi-report export` exports "
-        "runs for other programs; `healmpi-report bench` shows the files of `healmpi bench`."
+        "runs for other programs; `healmpi-report bench` shows the files of `healmpi bench`; "
+        "`healmpi-report headline DIR` draws class C against the number of ranks."
     )
     _add_places(parser)
     _add_invalid(parser)
@@ -345,6 +347,30 @@ def _bench(options: argparse.Namespace) -> int:
     return OK
 
 
+def _add_headline(parser: argparse.ArgumentParser) -> None:
+    parser.description = (
+        "Draw the headline figure of class C against the number of ranks, beside the same figure "
+        "for a plain MPI_Allreduce. It needs one run of each size. A size without a headline is "
+        "marked as missing."
+    )
+    _add_no_verify(parser)
+    parser.add_argument("places", nargs="+", type=Path, metavar="DIR", help="a folder or a file")
+    text = "the picture, a .png or .svg file (default: headline.png)"
+    default = Path("headline.png")
+    parser.add_argument("-o", "--out", type=Path, default=default, metavar="FILE", help=text)
+
+
+def _headline(options: argparse.Namespace) -> int:
+    if options.out.suffix not in (".png", ".svg"):
+        raise _BadArguments(_wrong_ending(options.out, ".png or .svg"))
+    from healmpi_analysis.figures.headline import headline_picture, read_sizes
+
+    picture = headline_picture(read_sizes(options.places))
+    _write(options.out, picture.png() if options.out.suffix == ".png" else picture.svg(), keep=True)
+    print(f"picture: {options.out}")
+    return OK
+
+
 COMMANDS = {
     "": (_add_report, _report),
     "healing": (_add_healing, _healing),
@@ -352,6 +378,7 @@ COMMANDS = {
     "published": (_add_published, _published),
     "export": (_add_export, _export),
     "bench": (_add_bench, _bench),
+    "headline": (_add_headline, _headline),
 }
 """First argument -> what adds its options, and what executes it. The report itself has no name."""
 

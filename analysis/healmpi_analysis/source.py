@@ -233,6 +233,22 @@ class Source:
     def _columns(self, group: str, names: Sequence[str]) -> dict[str, Any]:
         return {name: _plain_column(self._table(group, name)) for name in names}
 
+    def figures(self, names: Sequence[str]) -> dict[str, float]:
+        """Return those of these figures of merit that the file has stored."""
+        with damage_of(self._path, "/summary"):
+            summary = self._root["summary"]
+            return {name: float(summary[name][()]) for name in names if name in summary}
+
+    def notes(self) -> list[str]:
+        """Return the stored remarks that do not affect the verdict."""
+        with damage_of(self._path, "/summary"):
+            return [text(note) for note in self._root["summary"].attrs.get("notes", ())]
+
+    def model_bytes(self) -> int | None:
+        """Return the size of a model. None unless the run has `results.headline`."""
+        is_there = "model_bytes" in self._root["ranks"]
+        return int(self._table("ranks", "model_bytes")[0]) if is_there else None
+
     def models(self) -> h5py.Dataset | None:
         """Return the final models, float32 [nodes, parameters], not yet read.
 
