@@ -2,6 +2,7 @@
 # Settings of your cluster. Edit this file; the job scripts need no changes.
 # Each job reads it. Source it on the login node, too, so that sbatch knows account and partition:
 #   . jobs/site.sh && sbatch jobs/slurm/single-node.sh
+# The setting HEALMPI_SITE=FILE makes a job read an edited copy instead (docs/clusters.md).
 
 # Account and partition. sbatch uses these variables as --account and --partition.
 # export SBATCH_ACCOUNT=myproject SBATCH_PARTITION=standard
@@ -26,6 +27,10 @@ mpirun_options=(--map-by "slot:PE=${SLURM_CPUS_PER_TASK:-1}" --bind-to core)    
 
 # Options of srun, in addition to those in functions.sh.
 srun_options=(--cpu-bind=cores)
+
+# For large jobs: a folder on each machine's own disk, such as /tmp. A job copies the Python
+# environment there, so that its ranks do not import from the shared file system. Empty: no copy.
+local_disk="${HEALMPI_LOCAL_DISK:-}"
 
 # Apptainer: the image; the folder of the host's MPI, which has the same path inside the container;
 # the MPI library in this folder.

@@ -322,6 +322,9 @@ def _task(record: Record, *, one_node: bool = False) -> tuple:
     one_node: omit the options that have no effect on a single node.
     """
     ignored = (*_WITHIN_A_TASK, *(_WITHOUT_EFFECT_ON_ONE_NODE if one_node else ()))
+    if record.main.empty:
+        # Without scores only times are compared, and in weak scaling the data grow with the nodes.
+        ignored += ("data.samples",)
     options = tuple(
         (name, value)
         for name, value in options_of(record)

@@ -14,7 +14,7 @@ from healmpi_analysis.groups import Group, by_ranks, differences
 from healmpi_analysis.records import Record, by
 from healmpi_analysis.results.hosting import threads_and_cores
 
-_BY_SIZE = ("run.nodes", "view_size", "hub_count", "degree")
+_BY_SIZE = ("run.nodes", "data.samples", "view_size", "hub_count", "degree")
 """Names or name suffixes of the options that may change with the number of nodes."""
 
 

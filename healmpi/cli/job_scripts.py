@@ -15,7 +15,7 @@ from healmpi.settings import UsageError
 SHIPPED = (
     *("main.sh", "main.py", "main.toml", "pitch.sh", "pitch.toml"),
     *("launch.sh", "mpi-env.sh", "site.sh"),
-    *("slurm/*.sh", "reframe/*.py"),
+    *("slurm/*.sh", "slurm/*.py", "reframe/*.py"),
 )
 """The files of jobs/ that work without a checkout."""
 

@@ -45,7 +45,8 @@ class Healmpi(rfm.RunOnlyRegressionTest):
         # This script returns healmpi's own exit code instead of the launcher's.
         self.job.launcher.modifier = "bash"
         self.job.launcher.modifier_options = [shlex.quote(str(TOP / "jobs" / "launch.sh"))]
-        self.env_vars = {"OMP_NUM_THREADS": self.cpus}
+        # Where jobs inherit no variables, srun would not pass those of the job on to the ranks.
+        self.env_vars = {"OMP_NUM_THREADS": self.cpus, "SLURM_EXPORT_ENV": "ALL"}
         self.executable = os.environ.get("HEALMPI_PYTHON", shlex.quote(str(PYTHON)))
         self.executable_opts = ["-m", "mpi4py", "-m", "healmpi", *words]
         # This command comes first, since others would overwrite the exit code.

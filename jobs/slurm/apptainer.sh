@@ -19,7 +19,9 @@
 #SBATCH --output=%x-%j.log
 set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
+settings=(OUT CONFIG HEALMPI_IMAGE HEALMPI_HOST_MPI HEALMPI_HOST_LIBMPI)
 . jobs/slurm/functions.sh
+results_in OUT "out/$job.h5"
 ranks=$(tasks 4)
 
 # A container sees GPUs and their driver only with --nv. It is given if the job has GPUs or the
@@ -30,4 +32,4 @@ gpus=()
 wrap=(apptainer exec "${gpus[@]}" --bind "$host_mpi,$PWD" --pwd "$PWD"
     --env "MPI4PY_LIBMPI=$host_libmpi,LD_LIBRARY_PATH=$host_mpi/lib:${LD_LIBRARY_PATH:-}" "$image")
 python=/opt/healmpi/bin/python
-experiment "${OUT:-out/$job.h5}" "$ranks" "${CONFIG:-jobs/main.toml}" "$@"
+experiment "$OUT" "$ranks" "${CONFIG:-jobs/main.toml}" "$@"

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # A suite as a job array: each task runs one experiment, up to 8 tasks at a time.
 # A task of suite S takes some seconds. Adapt jobs/site.sh, then from the top folder:
-#   SUITE=S sbatch jobs/slurm/array.sh [--set section.field=value ...]
-#   SUITE=my.toml DIR=out/my sbatch --array=0-199%20 jobs/slurm/array.sh
+#   sbatch jobs/slurm/array.sh SUITE=S [--set section.field=value ...]
+#   sbatch --array=0-199%20 jobs/slurm/array.sh SUITE=my.toml DIR=out/my
 # submit-array.sh chooses the size for you, and first tunes a suite that has a table `tuning`.
 # `healmpi suite S -o DIR --list` lists the experiments; tasks beyond the last one end immediately.
 # Results: DIR/NAME.h5 for each experiment. Near its time limit a task stops and is requeued. If you
@@ -20,31 +20,32 @@
 #SBATCH --output=%x-%A_%a.log
 set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
+settings=(SUITE DIR)
 . jobs/slurm/functions.sh
 refuse --only "select experiments with sbatch --array" "$@"
 refuse --tune "use jobs/slurm/submit-array.sh, which tunes in one job" "$@"
 ranks=$(tasks 1)
 
-suite="${SUITE:-S}"
-dir="${DIR:-out/suite-$(basename "$suite" .toml)}"
+require SUITE "the name or the file of a suite"
+results_in DIR "out/suite-$(basename "$SUITE" .toml)"
 task="${SLURM_ARRAY_TASK_ID:?this script is a job array: submit it with sbatch}"
 
-listed=$("$python" -m healmpi suite "$suite" -o "$dir" --list "$@")
+listed=$("$python" -m healmpi suite "$SUITE" -o "$DIR" --list "$@")
 mapfile -t names < <(awk '{print $1}' <<< "$listed")
 if [ "$task" = "$SLURM_ARRAY_TASK_MAX" ] && [ "${#names[@]}" -gt $((task + 1)) ]; then
-    echo "$suite has ${#names[@]} experiments, but this array runs only the first $((task + 1)): use sbatch --array=0-$((${#names[@]} - 1))" >&2
+    echo "$SUITE has ${#names[@]} experiments, but this array runs only the first $((task + 1)): use sbatch --array=0-$((${#names[@]} - 1))" >&2
 fi
 if [ "$task" -ge "${#names[@]}" ]; then
-    echo "$suite has ${#names[@]} experiments: nothing to do for task $task"
+    echo "$SUITE has ${#names[@]} experiments: nothing to do for task $task"
     exit 0
 fi
 
 name="${names[$task]}"
 echo "task $task: $name"
 if [ "$(awk -v line=$((task + 1)) 'NR == line {print $2}' <<< "$listed")" = untuned ]; then
-    echo "$name is not tuned yet: submit with $(printf 'SUITE=%q DIR=%q' "$suite" "$dir") bash jobs/slurm/submit-array.sh" >&2
+    echo "$name is not tuned yet: submit with bash jobs/slurm/submit-array.sh $(printf 'SUITE=%q DIR=%q' "$SUITE" "$DIR")" >&2
     exit 2
 fi
-mkdir -p "$dir"
-stoppable "$dir/$name.h5.stop" launch "$ranks" "$python" -m mpi4py -m healmpi suite "$suite" -o "$dir" --only "$name" \
+mkdir -p "$DIR"
+stoppable "$DIR/$name.h5.stop" launch "$ranks" "$python" -m mpi4py -m healmpi suite "$SUITE" -o "$DIR" --only "$name" \
     --set learner.threads="$cpus" "$@"

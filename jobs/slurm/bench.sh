@@ -19,10 +19,12 @@
 #SBATCH --output=%x-%j.log
 set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
+settings=(OUT)
 . jobs/slurm/functions.sh
 refuse --set "it runs no experiment; healmpi bench --help lists its options" "$@"
 
 ranks=$(tasks 2)
-out="${OUT:-out/$job.h5}"
-mkdir -p "$(dirname "$out")"
-launch "$ranks" "$python" -m mpi4py -m healmpi bench -o "$out" "$@"
+results_in OUT "out/$job.h5"
+mkdir -p "$(dirname "$OUT")"
+copy_environment
+launch "$ranks" "$python" -m mpi4py -m healmpi bench -o "$OUT" "$@"

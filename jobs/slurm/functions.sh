@@ -1,15 +1,16 @@
 # shellcheck shell=bash disable=SC2034
 # Functions of the job scripts. Settings belong in jobs/site.sh; this file needs no changes.
 
-# shellcheck source=jobs/site.sh
-. "${HEALMPI_SITE:-jobs/site.sh}"
+scripts=$(realpath "$(dirname "${BASH_SOURCE[0]}")")
+# shellcheck source=jobs/slurm/settings.sh
+. "$scripts/settings.sh"
 
 # awk, printf and sort depend on the locale: with a German one awk reads 0.57 as 0.
 export LC_ALL=C
 
 cpus="${SLURM_CPUS_PER_TASK:-1}"
 job="${SLURM_JOB_NAME:-local}-${SLURM_ARRAY_JOB_ID:-${SLURM_JOB_ID:-$$}}"  # the same after a requeue
-launch_script=$(realpath "$(dirname "${BASH_SOURCE[0]}")/../launch.sh")
+launch_script=$(realpath "$scripts/../launch.sh")
 wrap=()  # precedes the command of each rank
 export OMP_NUM_THREADS="$cpus"
 
@@ -63,6 +64,51 @@ machines_of() {
         {repeats--; for (i = 0; i < part[1] && ranks-- > 0; i++) print}'
 }
 
+# Copy the Python environment to local_disk (site.sh) on each machine, if that is set. `launch` then
+# starts the ranks from the copy, and local-copy.sh removes it.
+copy=""
+copy_environment() {
+    local disk="${local_disk:-}" machines on_each line ready=0
+    [ -n "$disk" ] || return 0
+    if [[ "$disk" != /* ]] || [ -z "${SLURM_JOB_ID:-}" ]; then
+        echo "HEALMPI_LOCAL_DISK = '$disk' is not allowed: expected an absolute path, in a job of Slurm" >&2
+        exit 2
+    fi
+    copy=$(mktemp --dry-run "$disk/healmpi-$SLURM_JOB_ID.XXXXXXXX")
+    machines=$SLURM_JOB_NUM_NODES
+    on_each=(srun --mpi=none --overlap --cpu-bind=none --nodes="$machines" --ntasks="$machines" --ntasks-per-node=1)
+
+    # --wait=0: these tasks do not end each other.
+    coproc holders { exec "${on_each[@]}" --wait=0 --kill-on-bad-exit=0 bash "$scripts/local-copy.sh" "$copy"; }
+    trap remove_copy EXIT
+    # A site's prolog may print other lines.
+    while [ "$ready" -lt "$machines" ] && read -r -t 600 -u "${holders[0]:-0}" line; do
+        case "$line" in
+            *"local-copy.sh: ready") ready=$((ready + 1)) ;;
+            *"local-copy.sh: failed") break ;;
+        esac
+    done
+    if [ "$ready" -lt "$machines" ]; then
+        echo "HEALMPI_LOCAL_DISK = '$disk' is not allowed: expected a folder that can be written, on each machine's own disk" >&2
+        exit 2
+    fi
+
+    "$python" "$scripts/pack_environment.py" "$copy/packed.tar" "$copy"
+    sbcast "$copy/packed.tar" "$copy/received.tar"
+    rm "$copy/packed.tar"
+    # shellcheck disable=SC2016
+    "${on_each[@]}" sh -c 'cd "$1" && tar -x --no-same-owner -f received.tar && rm received.tar' sh "$copy"
+    echo "the ranks use a copy of the Python environment in $copy"
+}
+
+# Close the input of local-copy.sh, and wait until it has removed the copies, as it does within 20 s.
+remove_copy() {
+    local input="${holders[1]:-}" srun="${holders_PID:-}"
+    [ -n "$input" ] || return 0
+    exec {input}>&-
+    wait "$srun" || true
+}
+
 # launch RANKS COMMAND...   run a command on this many ranks, which fill one machine after another
 launch() {
     local ranks=$1 start machines; shift
@@ -83,6 +129,7 @@ launch() {
     esac
     # Return healmpi's own exit code instead of the launcher's.
     if [[ "$* " =~ healmpi\ (run|suite|bench|pattern)\  ]]; then start=(bash "$launch_script" "${start[@]}"); fi
+    if [ -n "$copy" ] && [ "$1" = "$python" ]; then set -- flock --shared --no-fork "$copy" "$copy/python" "${@:2}"; fi
     if [ -n "${is_stoppable:-}" ]; then exec "${start[@]}" "${wrap[@]}" "$@"; fi  # it must get the signals
     "${start[@]}" "${wrap[@]}" "$@"
 }
@@ -95,12 +142,22 @@ experiment() {
         --set learner.threads="$cpus" -o "$out" "$@"
 }
 
-# step OUT.h5 RANKS ARGUMENTS...   an experiment of a sweep. healmpi does not repeat a finished
-# one, and refuses the file of another experiment. An invalid one does not end the sweep.
+# in_sweep COMMAND...   run one part of a sweep. An invalid run does not end the sweep, but sets `worst`.
 worst=0
-step() {
-    experiment "$@" || worst=$?
+in_sweep() {
+    "$@" || worst=$?
     case "$worst" in 0 | 3) ;; *) exit "$worst" ;; esac
+}
+
+# step OUT.h5 RANKS ARGUMENTS...   an experiment of a sweep. healmpi does not repeat a finished
+# one, and refuses the file of another experiment.
+step() { in_sweep experiment "$@"; }
+
+# doubling FIRST LAST   print FIRST, twice that and so on, and then LAST, each on a line
+doubling() {
+    local count
+    for ((count = $1; count < $2; count *= 2)); do echo "$count"; done
+    echo "$2"
 }
 
 # refuse OPTION WHY ARGUMENTS...   end with exit code 2 if the arguments have an option, such as
@@ -119,10 +176,28 @@ refuse() {
 # figures FILE.h5 NAME...   print figures of merit on one line, with "-" for missing ones
 figures() {
     local file=$1; shift
-    "$python" -m healmpi info "$file" | awk -v names="$*" '
+    "$python" -m healmpi info "$file" | figures_in_info "$@"
+}
+
+# figures_in_info NAME...   the same for the output of `healmpi info`, which is the standard input
+figures_in_info() {
+    awk -v names="$*" '
         /^figures of merit/ {inside = 1}
         inside && !($1 in value) {value[$1] = $2}
         END {count = split(names, name, " "); for (i = 1; i <= count; i++) printf "%s ", name[i] in value ? value[name[i]] : "-"}'
+}
+
+# draw WHAT PLOT ARGUMENTS...   make the file PLOT with `healmpi-report ARGUMENTS`, or say how to make
+# it later. The runs are the result, so the job does not fail for want of a plot.
+draw() {
+    local what=$1 plot=$2; shift 2
+    if "$python" -m healmpi_analysis "$@" > /dev/null && [ -e "$plot" ]; then
+        echo "plot of $what: $plot"
+    else
+        echo "no plot; to make $plot later, on any machine:" >&2
+        echo "    pip install ./analysis" >&2
+        echo "    healmpi-report$(printf ' %q' "$@")" >&2
+    fi
 }
 
 # stoppable STOP-FILE COMMAND...   run healmpi, pass signals on to it, and wait until it has saved its
@@ -154,6 +229,7 @@ again() {
     elif [ -z "$this_job" ] || [ "${SLURM_RESTART_COUNT:-0}" -ge "${MAX_RESTARTS:-20}" ]; then
         echo "stopped before the time limit; submit again with the same OUT to resume"
     else
+        remove_copy
         requeue
     fi
     exit 75

@@ -3,7 +3,7 @@
 # Takes a few minutes. Adapt jobs/site.sh, then from the top folder of the checkout:
 #   sbatch jobs/slurm/gpu.sh [--set section.field=value ...]
 #   sbatch --nodes=1 --gpus-per-node=8 --ntasks-per-node=8 jobs/slurm/gpu.sh
-#   RANKS_PER_GPU=2 sbatch --ntasks-per-node=8 jobs/slurm/gpu.sh     two ranks share each GPU
+#   sbatch --ntasks-per-node=8 jobs/slurm/gpu.sh RANKS_PER_GPU=2     two ranks share each GPU
 # Results: out/healmpi-gpu-JOBID.h5, or OUT=FILE.h5. The verdict is at the end of the log.
 # Needs a Python whose torch supports CUDA; HEALMPI_PYTHON selects it. With DEVICE=cpu the script
 # runs without GPUs.
@@ -22,10 +22,13 @@
 #SBATCH --output=%x-%j.log
 set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
+settings=(OUT CONFIG NODES DEVICE RANKS_PER_GPU)
 . jobs/slurm/functions.sh
+results_in OUT "out/$job.h5"
 
 device=(--set learner.device="${DEVICE:-cuda}")
 [ "${DEVICE:-cuda}" != cpu ] || device=()
 wrap=(bash jobs/slurm/one-gpu.sh)
 ranks=$(tasks 1)
-experiment "${OUT:-out/$job.h5}" "$ranks" "${CONFIG:-jobs/main.toml}" --set run.nodes="${NODES:-$((ranks > 8 ? ranks : 8))}" "${device[@]}" "$@"
+copy_environment
+experiment "$OUT" "$ranks" "${CONFIG:-jobs/main.toml}" --set run.nodes="${NODES:-$((ranks > 8 ? ranks : 8))}" "${device[@]}" "$@"

@@ -2,7 +2,7 @@
 # The published Spambase experiment with 100 nodes and 1000 cycles, on 4 machines with 8 ranks each.
 # Takes a few minutes. Adapt jobs/site.sh, then from the top folder of the checkout:
 #   sbatch jobs/slurm/ranks-per-node.sh [--set section.field=value ...]
-#   NODES=1000 sbatch --nodes=8 --ntasks-per-node=16 jobs/slurm/ranks-per-node.sh
+#   sbatch --nodes=8 --ntasks-per-node=16 jobs/slurm/ranks-per-node.sh NODES=1000
 # Results: out/healmpi-ranks-per-node-JOBID.h5, or OUT=FILE.h5. The verdict is at the end of the
 # log. Near its time limit the run stops, and the requeued job resumes it. With OUT=FILE.h5 a new
 # submission resumes it, too.
@@ -18,8 +18,11 @@
 #SBATCH --output=%x-%j.log
 set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
+settings=(OUT NODES)
 . jobs/slurm/functions.sh
+results_in OUT "out/$job.h5"
 ranks=$(tasks 8)
 
 spambase=(--set data.dataset=spambase --set learner.optimizer=sgd --set learner.learning_rate=0.1 --set learner.weight_decay=0)
-experiment "${OUT:-out/$job.h5}" "$ranks" --set run.nodes="${NODES:-100}" --set run.cycles=1000 "${spambase[@]}" "$@"
+copy_environment
+experiment "$OUT" "$ranks" --set run.nodes="${NODES:-100}" --set run.cycles=1000 "${spambase[@]}" "$@"

@@ -3,7 +3,7 @@
 # Takes about five minutes. Adapt jobs/site.sh, then from the top folder of the checkout:
 #   sbatch jobs/slurm/scaling.sh strong [--set section.field=value ...]     the same number of nodes
 #   sbatch jobs/slurm/scaling.sh weak [--set section.field=value ...]       the same work per rank
-#   PER_RANK=16 sbatch --nodes=8 --ntasks-per-node=32 jobs/slurm/scaling.sh weak
+#   sbatch --nodes=8 --ntasks-per-node=32 jobs/slurm/scaling.sh weak PER_RANK=16
 # Results: DIR/MODE-RANKS.h5, with DIR=out/healmpi-scaling-JOBID by default. If you submit the
 # script again with the same DIR, it runs what is missing, and refuses other options. The plot,
 # which needs the extra `analysis`, is DIR/report-MODE/figures/time_MODE.png.
@@ -20,6 +20,7 @@
 #SBATCH --output=%x-%j.log
 set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
+settings=(DIR PER_RANK)
 . jobs/slurm/functions.sh
 
 mode="${1:-strong}"; [ $# = 0 ] || shift
@@ -28,26 +29,27 @@ most=$(tasks 2)
 per_rank="${PER_RANK:-4}"
 [[ "$per_rank" =~ ^[1-9][0-9]*$ ]] || { echo "PER_RANK = '$per_rank' is not allowed: expected a whole number, at least 1" >&2; exit 2; }
 most_nodes=$((most * per_rank))
-dir="${DIR:-out/$job}"
+results_in DIR "out/$job"
 # Evaluation and audit are switched off, since they are not part of the algorithm.
 # Strong scaling has PER_RANK nodes (default 4) for each task of the job, on every number of ranks.
-# Weak scaling has PER_RANK nodes on each rank, and each makes 4 steps of 32 samples in a cycle. Above
-# 70 nodes the digits are too few for that, so all runs get fewer steps or smaller batches. With other
-# data or more than 9,000 nodes, check that each node has local_steps x batch_size samples.
+# Weak scaling has PER_RANK nodes on each rank. At any size, each node has 32 generated samples, and
+# makes 4 steps on them in a cycle.
 # Efficiency is the speed on R ranks divided by that on one, and for strong scaling also by R.
-options=(--set evaluation.every=0 --set results.audit=off --set run.cycles=20 --set data.dataset=mnist10k)
+options=(--set evaluation.every=0 --set results.audit=off --set run.cycles=20)
+if [ "$mode" = strong ]; then options+=(--set data.dataset=mnist10k); fi
 # Hubs often have neighbouring ids, and would otherwise share a rank.
 options+=(--set run.placement=cyclic)
 
 if [ "$mode" = weak ]; then
     refuse run.nodes "weak scaling has PER_RANK nodes on each rank" "$@"
-    refuse learner.local_epochs "epochs shrink with more nodes, so set learner.local_steps" "$@"
-    # Each node makes the same steps, hubs too. Batches are full even in the largest run, where a
-    # node has the fewest of the 9,000 digits.
-    samples=$((9000 / most_nodes > 1 ? 9000 / most_nodes : 1))
-    batch=$((samples < 32 ? samples : 32))
-    steps=$((samples / batch < 4 ? samples / batch : 4))
-    options+=(--set learner.batch_size="$batch" --set learner.local_steps="$steps" --set rule.hubs_train=true)
+    refuse learner.local_epochs "weak scaling counts steps, so set learner.local_steps" "$@"
+    for option in data.dataset data.samples data.test_fraction; do
+        refuse "$option" "the data of weak scaling are generated to fit the nodes; data.features and data.classes set their shape" "$@"
+    done
+    refuse evaluation.every "the test set grows with the nodes, and so would the work of each" "$@"
+    options+=(--set data.dataset=synthetic --set data.classes=10 --set data.test_fraction=0.2 --set model.name=mlp)
+    # Each node makes the same steps, hubs too.
+    options+=(--set learner.batch_size=32 --set learner.local_steps=4 --set rule.hubs_train=true)
 fi
 options+=("$@")
 
@@ -56,43 +58,40 @@ size="$per_rank nodes per rank"
 [ "$mode" = weak ] || size="$most_nodes nodes"
 [[ "$*" != *run.nodes=* ]] || size="given nodes"
 study="$size, --cpus-per-task=$cpus --ntasks-per-node=${SLURM_NTASKS_PER_NODE:-any}, ${options[*]}"
-earlier=$(cat "$dir/$mode.study" 2> /dev/null || echo unknown)
-for file in "$dir/$mode"-*.h5*; do
+earlier=$(cat "$DIR/$mode.study" 2> /dev/null || echo unknown)
+for file in "$DIR/$mode"-*.h5*; do
     if [ -e "$file" ] && [ "$earlier" != "$study" ]; then
-        printf '%s\n' "$dir has runs of another study; choose another DIR" "  there: $earlier" "  now:   $study" >&2
+        printf '%s\n' "$DIR has runs of another study; choose another DIR" "  there: $earlier" "  now:   $study" >&2
         exit 2
     fi
 done
-mkdir -p "$dir"
-echo "$study" > "$dir/$mode.study"
+mkdir -p "$DIR"
+echo "$study" > "$DIR/$mode.study"
 
-counts=()
-for ((ranks = 1; ranks < most; ranks *= 2)); do counts+=("$ranks"); done
-counts+=("$most")
-
+mapfile -t counts < <(doubling 1 "$most")
+copy_environment
 for ranks in "${counts[@]}"; do
-    if [ "$mode" = strong ]; then nodes=$most_nodes; else nodes=$((ranks * per_rank)); fi
-    step "$dir/$mode-$ranks.h5" "$ranks" --set run.nodes="$nodes" "${options[@]}"
+    of_size=(--set run.nodes="$most_nodes")
+    if [ "$mode" = weak ]; then
+        # Of 40 samples, 8 go to the test set.
+        of_size=(--set run.nodes=$((ranks * per_rank)) --set data.samples=$((40 * ranks * per_rank)))
+    fi
+    step "$DIR/$mode-$ranks.h5" "$ranks" "${of_size[@]}" "${options[@]}"
 done
 
 echo "$mode scaling: cycles per second, and the efficiency compared with one rank"
 for ranks in "${counts[@]}"; do
-    echo "$mode $ranks $(figures "$dir/$mode-$ranks.h5" cycles_per_s wait_share)"
+    echo "$mode $ranks $(figures "$DIR/$mode-$ranks.h5" cycles_per_s wait_share)"
 done | awk 'BEGIN {printf "%6s %12s %12s %12s\n", "ranks", "cycles/s", "efficiency", "wait_share"}
     NR == 1 {one = $3 / ($1 == "strong" ? $2 : 1)}
     {printf "%6d %12.4g %12.2f %12.2f\n", $2, $3, $3 / one / ($1 == "strong" ? $2 : 1), $4}'
 
-# The runs are the result, so the job does not fail for want of a plot.
-plot="$dir/report-$mode/figures/time_$mode.png"
-report=(--question machine --quiet -o "$dir/report-$mode")
-for ranks in "${counts[@]}"; do report+=("$dir/$mode-$ranks.h5"); done
+plot="$DIR/report-$mode/figures/time_$mode.png"
+report=(--question machine --quiet -o "$DIR/report-$mode")
+for ranks in "${counts[@]}"; do report+=("$DIR/$mode-$ranks.h5"); done
 if [ "$most" = 1 ]; then
     echo "no plot: it needs at least two ranks" >&2
-elif "$python" -m healmpi_analysis "${report[@]}" > /dev/null && [ -e "$plot" ]; then
-    echo "plot of training, messages and waiting: $plot"
 else
-    echo "no plot; to make $plot later, on any machine:" >&2
-    echo "    pip install ./analysis" >&2
-    echo "    healmpi-report$(printf ' %q' "${report[@]}")" >&2
+    draw "training, messages and waiting" "$plot" "${report[@]}"
 fi
 exit "$worst"

@@ -18,7 +18,10 @@
 #SBATCH --output=%x-%j.log
 set -euo pipefail
 cd "${SLURM_SUBMIT_DIR:-.}"
+settings=(OUT CONFIG)
 . jobs/slurm/functions.sh
+results_in OUT "out/$job.h5"
 ranks=$(tasks 8)
 
-experiment "${OUT:-out/$job.h5}" "$ranks" "${CONFIG:-jobs/main.toml}" "$@"
+copy_environment
+experiment "$OUT" "$ranks" "${CONFIG:-jobs/main.toml}" "$@"

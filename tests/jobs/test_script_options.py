@@ -33,6 +33,7 @@ def submit(tmp_path):
         "HEALMPI_MPIRUN": "./mpirun",
         "HEALMPI_PYTHON": "./python",
         "DIR": ".",
+        "SUITE": "S",
         "SEEDS": "1",
         "FRACTIONS": "0",
         "SLURM_ARRAY_TASK_ID": "0",
@@ -76,7 +77,9 @@ def test_every_job_script_gives_the_users_option_the_last_word_or_refuses_it(sub
         ("array.sh --tune", "submit-array.sh"),
         ("submit-array.sh --array=0-3", "this script sets it"),
         ("submit-array.sh -- --only first", "the whole suite"),
-        ("submit-array.sh", "SUITE is not set"),
+        ("scaling.sh weak --set data.dataset=mnist10k", "generated to fit the nodes"),
+        ("class-c.sh scale", "expected scaling"),
+        ("class-c.sh scaling --seeds 1 2", "one run of each size"),
     ],
 )
 def test_an_option_that_would_falsify_a_sweep_is_refused(submit, command, advice):
@@ -84,15 +87,91 @@ def test_an_option_that_would_falsify_a_sweep_is_refused(submit, command, advice
     assert (done.returncode, launches) == (2, []) and advice in done.stderr
 
 
-@pytest.mark.parametrize("per_rank", [4, 30, 1000])
-def test_in_weak_scaling_each_rank_trains_on_equally_many_samples(submit, per_rank):
-    _, launches = submit("scaling.sh weak", SLURM_NTASKS="4", PER_RANK=str(per_rank))
+@pytest.mark.parametrize("script", ["suite.sh", "array.sh", "submit-array.sh"])
+def test_no_script_chooses_a_suite_itself(submit, script):
+    done, launches = submit(script, SUITE="")
+    assert (done.returncode, launches) == (2, []) and "SUITE is not set" in done.stderr
+
+
+@pytest.mark.parametrize("script", [name for name in JOBS if name != "team.sh"])
+def test_a_job_without_inherited_variables_needs_the_place_of_its_results(submit, script):
+    job = {"SLURM_JOB_ID": "7", "SLURM_NTASKS": "4", "SLURM_EXPORT_ENV": "NONE", "DIR": ""}
+    done, launches = submit(script, **job)
+    assert (done.returncode, launches) == (2, []), done
+    (name,) = re.findall(r"as the argument (OUT|DIR)=", done.stderr)
+
+    done, launches = submit(f"{script} {name}=mine", **job)
+    assert done.returncode == 0 and launches, done
+    assert all(" -o mine" in launched and f"{name}=" not in launched for launched in launches)
+
+
+@pytest.mark.parametrize("script", JOBS)
+def test_every_variable_that_a_script_reads_can_be_an_argument(script):
+    text = (ROOT / "jobs/slurm" / script).read_text()
+    read = set(re.findall(r"\$\{?([A-Z][A-Z_]+)", text))
+    of_others = ("SLURM_", "CUDA_", "TORCH_", "BASH_", "LD_", "PWD", "MAX_RESTARTS")
+    own = " ".join(re.findall(r"^settings=\((.*)\)", text, re.MULTILINE)).split()
+    assert {name for name in read if not name.startswith(of_others)} <= set(own)
+
+
+def test_an_argument_wins_over_a_variable(submit):
+    _, launches = submit("ranks-per-node.sh --set run.cycles=3 NODES=12", NODES="50")
+    assert "run.nodes=12" in options_of(launches[0])
+
+
+@pytest.mark.parametrize(
+    ("command", "advice"),
+    [
+        ("single-node.sh DIR=mine", "expected one of OUT, CONFIG, HEALMPI_SITE"),
+        ("single-node.sh HEALMPI_SITE=absent.sh", "HEALMPI_SITE = 'absent.sh' is not allowed"),
+        ("single-node.sh HEALMPI_LOCAL_DISK=tmp", "expected an absolute path"),
+    ],
+)
+def test_a_wrong_setting_is_refused(submit, command, advice):
+    done, launches = submit(command)
+    assert (done.returncode, launches) == (2, []) and advice in done.stderr
+
+
+def test_in_weak_scaling_each_node_has_the_same_work_up_to_10000_ranks(submit):
+    _, launches = submit("scaling.sh weak", SLURM_NTASKS="10000")
     configs = [Config.load(None, options_of(launched)).resolve() for launched in launches]
-    assert [config.run.nodes for config in configs] == [per_rank, 2 * per_rank, 4 * per_rank]
+    ranks = [*(2**power for power in range(14)), 10_000]
+    assert [config.run.nodes for config in configs] == [4 * count for count in ranks]
     assert all(config.rule.hubs_train and config.run.placement == "cyclic" for config in configs)
-    samples = len(configs[0].chosen.data.load(seed=1).train_y)
-    work = {config.chosen.learner.samples_of_job(samples // config.run.nodes) for config in configs}
-    assert len(work) == 1
+    for config in configs[0], configs[5], configs[-1]:
+        assert len(config.chosen.data.load(seed=1).train_y) == 32 * config.run.nodes
+        assert config.chosen.learner.samples_of_job(32) == 4 * 32
+
+
+INFO = """#!/bin/sh
+verdict=VALID note="" headline="  averaging_gb_per_s  3 GB/s"
+case "$4" in
+    */ranks-4/*) note="  overlay_s  0.002 s"; echo "not class C, because it has changed" ;;
+    */ranks-8/*) headline="" ;;
+    */ranks-16/*) printf '  note: 16 threads shared 8 cores on a, so the times are\\n    not meaningful\\n' ;;
+    */ranks-20/*) verdict=INVALID ;;
+esac
+printf '%s\\n' "verdict: $verdict" "figures of merit:" "$headline" "$note" \\
+    "  allreduce_ratio  0.25" "  averaging_s  0.5 s" "  healing_s  1.5 s"
+"""
+"""Stands in for `healmpi info` on runs of class C."""
+
+
+def test_the_table_of_class_c_has_a_line_for_each_size_and_says_what_is_missing(submit, tmp_path):
+    (tmp_path / "python").write_text(INFO)
+    done, launches = submit("class-c.sh scaling", SLURM_NTASKS="20")
+    assert done.returncode == 0, done
+    started = [re.search(r"-n (\d+) .* -o \./ranks-(\d+) ", line).groups() for line in launches]
+    assert started == [(ranks, ranks) for ranks in ("4", "8", "16", "20")]
+    assert [" ".join(line.split()) for line in done.stdout.splitlines()[1:]] == [
+        "ranks averaging_gb_per_s MPI_Allreduce averaging_s overlay_s healing_s",
+        "4 3 12 0.5 0.002 1.5 (not class C)",
+        "8 - - 0.5 - 1.5 missing: wide interval",
+        "16 - - 0.5 - 1.5 missing: shared cores",
+        "20 - - 0.5 - 1.5 missing: not VALID",
+    ]
+    (tmp_path / "STOP").touch()
+    assert (tmp_path / "ranks-8/STOP").exists(), "the run of one size would not stop"
 
 
 @pytest.mark.parametrize(

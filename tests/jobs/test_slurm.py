@@ -518,23 +518,6 @@ def test_with_gpus_per_task_srun_and_hydra_work_and_open_mpi_is_rejected(slurm, 
             assert (job.code, sorted(re.findall(r"GPU (\d)", text))) == (0, ["0", "1"]), text
 
 
-@on_slurm
-def test_the_documented_command_starts_one_task_on_each_machine(slurm, tmp_path):
-    """The documented command unpacks an environment on all machines of a job with several tasks per
-    machine.
-    """
-    (line,) = re.findall(
-        r"^ +(srun .*) \\\n +tar xf", (ROOT / "docs/clusters.md").read_text(), re.MULTILINE
-    )
-    folder = checkout(tmp_path, "openmpi")
-    (job,) = slurm.ended(
-        slurm.script(folder, f"{line} printenv SLURMD_NODENAME", "--nodes=2", "--ntasks-per-node=2")
-    )
-    assert (job.code, len(log(folder).split()), len(set(log(folder).split()))) == (0, 2, 2), log(
-        folder
-    )
-
-
 def test_more_ranks_than_gpus_are_rejected(tmp_path):
     command = ["bash", ROOT / "jobs/slurm/one-gpu.sh", "true"]
     done = finish(
@@ -712,6 +695,97 @@ def test_a_task_of_an_array_neither_tunes_nor_runs_without_a_choice(slurm, tmp_p
     assert task.code == 2
     assert "s2 is not tuned yet" in log(folder)
     assert not list(folder.glob("out/**/*.h5"))
+
+
+# Jobs that inherit no variables.
+
+NO_VARIABLES = {"SBATCH_EXPORT": "NONE"}
+
+
+@on_slurm
+def test_without_inherited_variables_a_suite_is_tuned_and_run_in_its_folder(slurm, tmp_path):
+    folder = with_tuning(tmp_path)
+    (folder / "jobs/site.sh").rename(folder / "my site.sh")
+    given = {"SUITE": "two.toml", "DIR": "out/my, $runs", "HEALMPI_SITE": "./my site.sh"}
+    command = "bash", "jobs/slurm/submit-array.sh", "--ntasks=1", "--", "--seeds", "3"
+    done = slurm.tool(*command, cwd=folder, **given, **NO_VARIABLES)
+    for number in re.findall(r"^job (\d+)", done.out, re.MULTILINE):
+        assert [job.state for job in slurm.ended(number)] == ["COMPLETED"], log(folder)
+    assert "results: out/my, $runs\n" in done.out
+    assert list(folder.glob("out/*/*.h5")) == [folder / "out/my, $runs/s3.h5"]
+
+
+@on_slurm
+@pytest.mark.parametrize("export", ["NONE", "SUITE"])
+def test_a_job_whose_folder_may_be_lost_runs_nothing(slurm, tmp_path, export):
+    folder = checkout(tmp_path, "openmpi")
+    given = {"SUITE": "S", "DIR": "out/mine", "SBATCH_EXPORT": export}
+    (job,) = slurm.ended(slurm.submit(folder, "suite.sh", options=("--ntasks=1",), **given))
+    missing = "SUITE" if export == "NONE" else "DIR"
+    assert job.code == 2 and f"as the argument {missing}=" in log(folder), log(folder)
+    assert not (folder / "out").exists()
+
+
+@on_slurm
+def test_without_inherited_variables_settings_reach_the_ranks_after_a_requeue(slurm, tmp_path):
+    folder = checkout(tmp_path, "mpich", "python=./rank", "export OF_SITE=exported")
+    (folder / "rank").write_text(STOPS_ONCE)
+    (folder / "rank").chmod(0o755)
+    settings = "OUT=mine.h5", "DEVICE=cpu", "RANKS_PER_GPU=2"
+    options = ("--nodes=1", "--ntasks-per-node=2", "--gpus-per-node=1", "--cpus-per-task=1")
+    (job,) = slurm.ended(slurm.submit(folder, "gpu.sh", *settings, options=options, **NO_VARIABLES))
+    assert (job.state, job.restarts) == ("COMPLETED", 1), log(folder)
+    started = (folder / "started").read_text().splitlines()
+    assert len(started) == 4
+    for line in started:
+        assert line.startswith("exported ") and " -o mine.h5 " in line and "cuda" not in line
+
+
+STOPS_ONCE = """#!/bin/sh
+echo "$OF_SITE $*" >> started
+for exit_file; do :; done
+if [ -z "$SLURM_RESTART_COUNT" ]; then echo 75; else echo 0; fi > "$exit_file"
+"""
+"""Stands in for Python. A rank notes its arguments, and is stopped in the job's first attempt."""
+
+
+# Scaling.
+
+
+@on_slurm
+def test_weak_scaling_gives_each_node_the_same_work_and_has_one_plot(slurm, tmp_path):
+    folder = checkout(tmp_path, "openmpi")
+    options = ("--nodes=1", "--ntasks-per-node=2")
+    words = "weak", "DIR=weak", "--set", "run.cycles=2"
+    (job,) = slurm.ended(slurm.submit(folder, "scaling.sh", *words, options=options))
+    assert job.code == 0, log(folder)
+    for ranks in (1, 2):
+        with h5py.File(folder / f"weak/weak-{ranks}.h5") as file:
+            assert file["partition/label_counts"][:].sum(axis=1).tolist() == [32] * 4 * ranks
+            assert file["cycles/steps_trained"][-1].tolist() == [4] * 4 * ranks
+    assert (folder / "weak/report-weak/figures/time_weak.png").exists(), log(folder)
+
+
+@on_slurm
+def test_class_c_scales_and_a_second_job_adds_what_is_missing(slurm, tmp_path):
+    folder = checkout(tmp_path, "openmpi")
+    # These are too few cycles for a headline.
+    short = sets("model.hidden=[8]", "run.cycles=6", "faults.crash_cycle=4")
+
+    def run_on(ranks: int) -> None:
+        options = (f"--nodes={ranks // 2}", "--ntasks-per-node=2")
+        number = slurm.submit(folder, "class-c.sh", "scaling", "DIR=C", *short, options=options)
+        assert [job.code for job in slurm.ended(number)] == [0], log(folder)
+
+    run_on(4)
+    first = (folder / "C/ranks-4/heal-s1.h5").read_bytes()
+    run_on(6)
+    assert (folder / "C/ranks-4/heal-s1.h5").read_bytes() == first
+    assert ranks_of(folder / "C/ranks-6/heal-s1.h5") == 6
+    assert re.search(r"\n +4 +- +- .* missing: .*\n +6 +- +- .* missing: ", log(folder)), log(
+        folder
+    )
+    assert (folder / "C/headline.png").read_bytes().startswith(b"\x89PNG")
 
 
 # Two clusters, one model.

@@ -52,7 +52,7 @@ ELSEWHERE = {
     r"git clone|\$EDITOR": "left to the reader",
     r"healmpi merge killed": "tested by test_cli.py with a killed run",
     r"bash jobs/pitch\.sh|healmpi suite (cost|heal-options)": "takes minutes; checked by test_suite.py",
-    r"sbatch|srun|sbcast|venv\.tar|local-cluster\.sh|submit-array\.sh|SLURM_CONF": "tested by test_slurm.py on a local Slurm",
+    r"sbatch|srun|local-cluster\.sh|submit-array\.sh|SLURM_CONF": "tested by test_slurm.py on a local Slurm",
     r"--hosts? alpha": "needs several machines; tested by test_hosts.py",
     r"--listen (alpha|beta)": "needs several machines; tested by test_own_loop.py and test_trainer_callbacks.py",
     r"with healmpi\.Peer\(model|in peer\.(steps|epochs)|peer\.sampler": "part of a loop; the examples in docs/examples are tested",
