@@ -1,5 +1,6 @@
 """The headline figure of class C against the number of ranks, beside a plain MPI_Allreduce."""
 
+import itertools
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -102,7 +103,10 @@ def headline_picture(sizes: Sequence[Size]) -> Picture:
 def _label_axes(axes: Axes, ranks: list[int], speeds: list[float]) -> None:
     axes.minorticks_off()
     axes.set_xlim(ranks[0] / 1.4, ranks[-1] * 1.4)
-    axes.set_xticks(ranks, [f"{count:,}" for count in ranks])
+    # The last size need not be twice the one before, whose number it would then cover.
+    named = [count for count, larger in itertools.pairwise(ranks) if larger >= 1.4 * count]
+    named.append(ranks[-1])
+    axes.set_xticks(named, [f"{count:,}" for count in named])
     if ranks[-1] >= 1000:  # the numbers would touch each other
         axes.tick_params(axis="x", labelrotation=90)
     if speeds:
