@@ -101,12 +101,12 @@ copy_environment() {
     echo "the ranks use a copy of the Python environment in $copy"
 }
 
-# Close the input of local-copy.sh, and wait until it has removed the copies, as it does within 20 s.
+# Close the input of local-copy.sh, and wait until it has removed the copies. Slurm ends it with the job.
 remove_copy() {
     local input="${holders[1]:-}" srun="${holders_PID:-}"
     [ -n "$input" ] || return 0
     exec {input}>&-
-    wait "$srun" || true
+    while kill -0 "$srun" 2> /dev/null; do wait "$srun" || true; done  # each signal interrupts `wait`
 }
 
 # launch RANKS COMMAND...   run a command on this many ranks, which fill one machine after another

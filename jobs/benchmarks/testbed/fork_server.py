@@ -224,6 +224,10 @@ def _run(client: int, files: list[int], variables: dict[str, str]) -> None:
     with open(f"{place}/environ", "rb") as file:
         own = dict(one.split(b"=", 1) for one in file.read().split(b"\0") if b"=" in one)
     os.chdir(f"{place}/cwd")
+    # In a client's own mount namespace, a shared folder would count as another file system.
+    name = os.readlink(f"{place}/cwd")
+    if os.path.exists(name) and os.path.samefile(name, "."):
+        os.chdir(name)
     os.sched_setaffinity(0, os.sched_getaffinity(client))
     importlib.reload(cores)  # it reads the cores of the process
     os.environb.clear()
