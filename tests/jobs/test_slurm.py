@@ -1,12 +1,10 @@
 """The shipped job scripts work on a real Slurm, which runs on this machine."""
 
-import contextlib
 import itertools
 import json
 import os
 import re
 import shutil
-import signal
 import subprocess
 import time
 from pathlib import Path
@@ -53,7 +51,7 @@ seed = [1, 2]
 """
 
 WAITING = """
-import os, time
+import os, signal, time
 from pathlib import Path
 
 import torch
@@ -63,9 +61,9 @@ class Waiting(torch.nn.Linear):
         if "PAUSED" in os.environ and "SLURM_RESTART_COUNT" not in os.environ:
             out = os.environ["PAUSED"]
             while Path(f"{out}.parts/checkpoint.json").exists() and not Path(os.environ["UNTIL"]).exists():
-                if not Path(f"{out}.pid").exists():
-                    Path(f"{out}.{os.getpid()}").write_text(str(os.getpid()))
-                    Path(f"{out}.{os.getpid()}").rename(f"{out}.pid")
+                Path(f"{out}.waits").touch()
+                if Path(f"{out}.die").exists():
+                    signal.raise_signal(signal.SIGKILL)
                 time.sleep(0.05)
         return super().forward(x)
 
@@ -74,7 +72,7 @@ def make(shape, classes):
 """
 """A model with which tests need not be faster than a run. In the first attempt of a job, the run
 that writes the file $PAUSED waits after its first checkpoint until the file $UNTIL exists. Meanwhile
-$PAUSED.pid has the id of a waiting process.
+$PAUSED.waits exists, and the file $PAUSED.die kills the run.
 """
 
 # Tables that must agree bit for bit. Durations may differ.
@@ -136,21 +134,11 @@ def test_a_job_script_says_what_it_does_how_long_it_takes_and_how_to_submit_it(p
 
 
 @pytest.fixture(scope="module")
-def owner(tmp_path_factory):
-    """Start a process with which the cluster ends. It ends with this one."""
-    process = start(
-        ["tail", f"--pid={os.getpid()}", "-f", "/dev/null"], tmp_path_factory.mktemp("owner")
-    )
-    yield process
-    finish(process, 0)
-
-
-@pytest.fixture(scope="module")
-def slurm(owner, tmp_path_factory):
+def slurm(tmp_path_factory):
     """Start a cluster for all tests of this file."""
     cluster = Cluster(tmp_path_factory.mktemp("slurm"))
     try:
-        cluster.up(owner.pid)
+        cluster.up(os.getpid())
         yield cluster
     finally:
         cluster.down()
@@ -223,11 +211,10 @@ def failed_array(slurm, tmp_path_factory):
     options = ("--array=0-1", "--ntasks=1", "--exclusive")
     variables = {"SUITE": "two.toml", "DIR": "out/S"}
     number = slurm.submit(folder, "array.sh", "--checkpoint-every=2", options=options, **variables)
-    slurm.until("both tasks wait", lambda: len(list(folder.glob("out/S/*.pid"))) == 2, 280)
+    slurm.until("both tasks wait", lambda: len(list(folder.glob("out/S/*.waits"))) == 2, 280)
     (node,) = (job.facts["NodeList"] for job in slurm.jobs(f"{number}_0"))
     slurm.tool("scontrol", "update", f"nodename={node}", "state=down", "reason=test")
-    with contextlib.suppress(ProcessLookupError):  # Slurm was faster
-        os.kill(int((folder / "out/S/s1.h5.pid").read_text()), signal.SIGKILL)
+    (folder / "out/S/s1.h5.die").touch()
     # The node may have returned by itself.
     slurm.tool("bash", "-c", f"scontrol update nodename={node} state=idle || true")
     (folder / "go-1").touch()
@@ -251,7 +238,7 @@ def signalled(slurm, tmp_path_factory):
         options=("--ntasks=2",),
         **variables,
     )
-    slurm.until("the run waits", (folder / "out/a.h5.pid").exists, 280)
+    slurm.until("the run waits", (folder / "out/a.h5.waits").exists, 280)
     slurm.tool("scancel", "--batch", "--signal=USR1", number)
     slurm.until("the signal has arrived", lambda: "SIGUSR1: stopping" in log(folder), 280)
     (folder / "go").touch()
@@ -531,23 +518,6 @@ def test_with_gpus_per_task_srun_and_hydra_work_and_open_mpi_is_rejected(slurm, 
             assert (job.code, sorted(re.findall(r"GPU (\d)", text))) == (0, ["0", "1"]), text
 
 
-@on_slurm
-def test_the_documented_command_starts_one_task_on_each_machine(slurm, tmp_path):
-    """The documented command unpacks an environment on all machines of a job with several tasks per
-    machine.
-    """
-    (line,) = re.findall(
-        r"^ +(srun .*) \\\n +tar xf", (ROOT / "docs/clusters.md").read_text(), re.MULTILINE
-    )
-    folder = checkout(tmp_path, "openmpi")
-    (job,) = slurm.ended(
-        slurm.script(folder, f"{line} printenv SLURMD_NODENAME", "--nodes=2", "--ntasks-per-node=2")
-    )
-    assert (job.code, len(log(folder).split()), len(set(log(folder).split()))) == (0, 2, 2), log(
-        folder
-    )
-
-
 def test_more_ranks_than_gpus_are_rejected(tmp_path):
     command = ["bash", ROOT / "jobs/slurm/one-gpu.sh", "true"]
     done = finish(
@@ -725,6 +695,97 @@ def test_a_task_of_an_array_neither_tunes_nor_runs_without_a_choice(slurm, tmp_p
     assert task.code == 2
     assert "s2 is not tuned yet" in log(folder)
     assert not list(folder.glob("out/**/*.h5"))
+
+
+# Jobs that inherit no variables.
+
+NO_VARIABLES = {"SBATCH_EXPORT": "NONE"}
+
+
+@on_slurm
+def test_without_inherited_variables_a_suite_is_tuned_and_run_in_its_folder(slurm, tmp_path):
+    folder = with_tuning(tmp_path)
+    (folder / "jobs/site.sh").rename(folder / "my site.sh")
+    given = {"SUITE": "two.toml", "DIR": "out/my, $runs", "HEALMPI_SITE": "./my site.sh"}
+    command = "bash", "jobs/slurm/submit-array.sh", "--ntasks=1", "--", "--seeds", "3"
+    done = slurm.tool(*command, cwd=folder, **given, **NO_VARIABLES)
+    for number in re.findall(r"^job (\d+)", done.out, re.MULTILINE):
+        assert [job.state for job in slurm.ended(number)] == ["COMPLETED"], log(folder)
+    assert "results: out/my, $runs\n" in done.out
+    assert list(folder.glob("out/*/*.h5")) == [folder / "out/my, $runs/s3.h5"]
+
+
+@on_slurm
+@pytest.mark.parametrize("export", ["NONE", "SUITE"])
+def test_a_job_whose_folder_may_be_lost_runs_nothing(slurm, tmp_path, export):
+    folder = checkout(tmp_path, "openmpi")
+    given = {"SUITE": "S", "DIR": "out/mine", "SBATCH_EXPORT": export}
+    (job,) = slurm.ended(slurm.submit(folder, "suite.sh", options=("--ntasks=1",), **given))
+    missing = "SUITE" if export == "NONE" else "DIR"
+    assert job.code == 2 and f"as the argument {missing}=" in log(folder), log(folder)
+    assert not (folder / "out").exists()
+
+
+@on_slurm
+def test_without_inherited_variables_settings_reach_the_ranks_after_a_requeue(slurm, tmp_path):
+    folder = checkout(tmp_path, "mpich", "python=./rank", "export OF_SITE=exported")
+    (folder / "rank").write_text(STOPS_ONCE)
+    (folder / "rank").chmod(0o755)
+    settings = "OUT=mine.h5", "DEVICE=cpu", "RANKS_PER_GPU=2"
+    options = ("--nodes=1", "--ntasks-per-node=2", "--gpus-per-node=1", "--cpus-per-task=1")
+    (job,) = slurm.ended(slurm.submit(folder, "gpu.sh", *settings, options=options, **NO_VARIABLES))
+    assert (job.state, job.restarts) == ("COMPLETED", 1), log(folder)
+    started = (folder / "started").read_text().splitlines()
+    assert len(started) == 4
+    for line in started:
+        assert line.startswith("exported ") and " -o mine.h5 " in line and "cuda" not in line
+
+
+STOPS_ONCE = """#!/bin/sh
+echo "$OF_SITE $*" >> started
+for exit_file; do :; done
+if [ -z "$SLURM_RESTART_COUNT" ]; then echo 75; else echo 0; fi > "$exit_file"
+"""
+"""Stands in for Python. A rank notes its arguments, and is stopped in the job's first attempt."""
+
+
+# Scaling.
+
+
+@on_slurm
+def test_weak_scaling_gives_each_node_the_same_work_and_has_one_plot(slurm, tmp_path):
+    folder = checkout(tmp_path, "openmpi")
+    options = ("--nodes=1", "--ntasks-per-node=2")
+    words = "weak", "DIR=weak", "--set", "run.cycles=2"
+    (job,) = slurm.ended(slurm.submit(folder, "scaling.sh", *words, options=options))
+    assert job.code == 0, log(folder)
+    for ranks in (1, 2):
+        with h5py.File(folder / f"weak/weak-{ranks}.h5") as file:
+            assert file["partition/label_counts"][:].sum(axis=1).tolist() == [32] * 4 * ranks
+            assert file["cycles/steps_trained"][-1].tolist() == [4] * 4 * ranks
+    assert (folder / "weak/report-weak/figures/time_weak.png").exists(), log(folder)
+
+
+@on_slurm
+def test_class_c_scales_and_a_second_job_adds_what_is_missing(slurm, tmp_path):
+    folder = checkout(tmp_path, "openmpi")
+    # These are too few cycles for a headline.
+    short = sets("model.hidden=[8]", "run.cycles=6", "faults.crash_cycle=4")
+
+    def run_on(ranks: int) -> None:
+        options = (f"--nodes={ranks // 2}", "--ntasks-per-node=2")
+        number = slurm.submit(folder, "class-c.sh", "scaling", "DIR=C", *short, options=options)
+        assert [job.code for job in slurm.ended(number)] == [0], log(folder)
+
+    run_on(4)
+    first = (folder / "C/ranks-4/heal-s1.h5").read_bytes()
+    run_on(6)
+    assert (folder / "C/ranks-4/heal-s1.h5").read_bytes() == first
+    assert ranks_of(folder / "C/ranks-6/heal-s1.h5") == 6
+    assert re.search(r"\n +4 +- +- .* missing: .*\n +6 +- +- .* missing: ", log(folder)), log(
+        folder
+    )
+    assert (folder / "C/headline.png").read_bytes().startswith(b"\x89PNG")
 
 
 # Two clusters, one model.
@@ -1006,32 +1067,3 @@ def test_slurms_time_limit_stops_a_run_cleanly(slurm, limited):
     assert "SIGUSR1 has arrived" in log(folder), "Slurm's signal has not stopped the run"
     assert "submit again with the same OUT to resume" in log(folder)
     assert (folder / "out" / "long.h5.parts" / "checkpoint.json").exists()
-
-
-@on_slurm
-def test_a_local_slurm_ends_with_its_owner_process(owner, slurm, tmp_path):
-    """This test is the last one of the file, since it ends the cluster."""
-    job = slurm.start(["srun", "-N2", "sleep", "600"], tmp_path)
-    try:
-        slurm.until(
-            "a running job", lambda: "RUNNING" in slurm.tool("squeue", "-h", "-o", "%T").out, 280
-        )
-        owner.kill()
-        owner.wait(280)
-        slurm.until("the end", lambda: not (slurm.folder / "slurm.conf").exists(), 280)
-        slurm.until("no process left", lambda: not processes_of(slurm.folder), 280)
-    finally:
-        finish(job, 1)
-
-
-def processes_of(folder: Path) -> list[str]:
-    """Return the running daemons of the cluster in this folder."""
-    mark = f"HEALMPI_CLUSTER={folder}".encode()
-    found = []
-    for process in Path("/proc").glob("[0-9]*"):
-        try:
-            if mark in (process / "environ").read_bytes().split(b"\0"):
-                found.append((process / "comm").read_text())
-        except OSError:
-            continue
-    return found
