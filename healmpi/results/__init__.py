@@ -7,8 +7,11 @@
     reader          opens results files
     upgrade         shows a file of any schema version in today's form
     part_integrity  finds how much of a rank's part is undamaged
+    packing         packs the columns of a part into a few tables
+    part_texts      what a part says about its run
     part_file       shows a part of any schema version in today's form
     parts           checks the parts of a run, and finds their common cycles
+    part_copies     keeps the data of many parts for the merge, which opens each once
     joining         joins them, for merging and for the analysis
     hosting         records which rank has hosted which node
     folder          names, locks and deletes the files in OUT.h5.parts

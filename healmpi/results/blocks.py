@@ -1,62 +1,60 @@
 """Reads the same rows of all parts, one block of cycles after another.
 
-A part has all cycles of few nodes, and a block of the merged file few cycles of all nodes. More
-parts make more blocks. If each block opened each part again, the time would grow with the square of
-the parts. So their rows are first copied, part by part, into a nameless file beside the results.
+Parts with equally many nodes have rows of the same layout. They are unpacked together, since a job
+can have so many parts that a call for each of their columns would take minutes.
 """
 
-import math
-import shutil
-import tempfile
+import itertools
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 
 import numpy as np
 
-from healmpi.results import parts
-from healmpi.results.joining import OfNodes, read_together
-
-SPARE = 2
-"""The rows are copied only if the disk has this many times their size left."""
+from healmpi.results.joining import OfNodes
+from healmpi.results.packing import pieces
+from healmpi.results.parts import Part
 
 
 def of_all_nodes(
-    tables: Sequence[OfNodes], ranges: Sequence[tuple[int, int]], folder: Path
+    tables: Sequence[OfNodes], ranges: Sequence[tuple[int, int]]
 ) -> Iterator[list[np.ndarray]]:
     """For each range of rows, the block of each table: [rows, nodes, ...]. Raises OSError.
 
-    - folder: that of the results
+    - tables: they have the same kind of rows
 
     A list is emptied before the next one is made, so that only one is in memory.
     """
-    run = tables[0].run
-    cell_bytes = sum(table.empty(1)[0, 0].nbytes for table in tables)
-    size = tables[0].shape[0] * run.nodes * cell_bytes
-    are_many = len(ranges) > 1 and len(run.parts) > parts.MOST_OPEN
-    if not are_many or shutil.disk_usage(folder).free < SPARE * size:
-        for start, stop in ranges:
-            blocks = read_together(tables, start, stop)
-            yield blocks
-            blocks.clear()
-        return
+    hosting = sorted((part for part in tables[0].run.parts if part.count), key=_count)
+    sets_of_alike = [list(alike) for _, alike in itertools.groupby(hosting, _count)]
+    for start, stop in ranges:
+        blocks = [table.empty(stop - start) for table in tables]
+        for alike in sets_of_alike if any(block.size for block in blocks) else ():
+            _fill(blocks, tables, alike, start)
+        yield blocks
+        blocks.clear()
 
-    # The copy has a piece for each range and part, in this order, so it is read from start to end.
-    hosted, before = sum(part.count for part in run.parts), 0
-    with tempfile.TemporaryFile(dir=folder) as copy:
-        for part in run.parts:
-            opened = [(run.file(part)[table.path], table.column.dtype) for table in tables]
-            for start, stop in ranges:
-                copy.seek(cell_bytes * (start * hosted + (stop - start) * before))
-                for table, dtype in opened:
-                    copy.write(np.asarray(table[start:stop], dtype).tobytes())
-            before += part.count
-        copy.seek(0)
-        for start, stop in ranges:
-            blocks = [table.empty(stop - start) for table in tables]
-            for part in run.parts:
-                for block in blocks:
-                    shape = stop - start, part.count, *block.shape[2:]
-                    piece = copy.read(math.prod(shape) * block.itemsize)
-                    block[:, part.nodes] = np.frombuffer(piece, block.dtype).reshape(shape)
-            yield blocks
-            blocks.clear()
+
+def _count(part: Part) -> int:
+    return part.count
+
+
+def _fill(
+    blocks: Sequence[np.ndarray], tables: Sequence[OfNodes], alike: Sequence[Part], start: int
+) -> None:
+    """Fill in the nodes of parts with equally many nodes. start: the first row of the blocks."""
+    run, kind, count = tables[0].run, tables[0].column.in_parts, len(blocks[0])
+    layout = run.file(alike[0]).layout(kind)
+    for some in pieces(0, len(alike), count * layout.width):
+        nodes = _index(alike[some])
+        for rows in pieces(0, count, layout.width):
+            stored = slice(start + rows.start, start + rows.stop)
+            packed = np.stack([run.file(part).packed(kind, stored) for part in alike[some]], axis=1)
+            for table, block in zip(tables, blocks, strict=True):
+                if block.size:
+                    values = layout.unpack(packed, table.path)
+                    block[rows, nodes] = values.reshape(len(values), -1, *block.shape[2:])
+
+
+def _index(parts: Sequence[Part]) -> slice | np.ndarray:
+    """The nodes of parts, in their order: a slice, if they are consecutive."""
+    nodes = np.fromiter(itertools.chain.from_iterable(part.hosted for part in parts), np.int64)
+    return slice(nodes[0], nodes[-1] + 1) if (np.diff(nodes) == 1).all() else nodes

@@ -4,6 +4,7 @@ With `run.placement = "cyclic"` the ranks get the nodes in turn. With `data.loca
 nodes whose files it has found: any nodes, or none.
 """
 
+import functools
 import itertools
 import re
 from collections import Counter, defaultdict
@@ -22,11 +23,21 @@ def record(rank_of: Sequence[int]) -> dict[str, str]:
     return {RANK_OF_NODES: " ".join(map(str, rank_of))}
 
 
-def recorded(facts: Mapping[str, Any], nodes: int, ranks: int) -> list[list[int]] | None:
+@functools.lru_cache(maxsize=1)
+def in_turn(nodes: int, ranks: int) -> str:
+    """The record of ranks that have got the nodes in turn."""
+    return record([node % ranks for node in range(nodes)])[RANK_OF_NODES]
+
+
+def recorded(facts: Mapping[str, Any], nodes: int, ranks: int) -> Sequence[Sequence[int]] | None:
     """The nodes of each rank, ascending; None if the facts have no record. Raises Wrong."""
-    if RANK_OF_NODES not in facts:
-        return None
-    words = str(facts[RANK_OF_NODES]).split()
+    return _hosted(str(facts[RANK_OF_NODES]), nodes, ranks) if RANK_OF_NODES in facts else None
+
+
+@functools.lru_cache(maxsize=1)
+def _hosted(text: str, nodes: int, ranks: int) -> Sequence[Sequence[int]]:
+    """All parts of a run have the same record, so it is read only once."""
+    words = text.split()
     if len(words) != nodes or not all(one.isdecimal() and int(one[:9]) < ranks for one in words):
         what = f"does not name one of {ranks} ranks for each of {nodes} nodes"
         raise Wrong("provenance", f"attribute {RANK_OF_NODES!r} {what}")

@@ -18,7 +18,7 @@ import struct
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from concurrent.futures import Executor, Future
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple
 
 import h5py
 import numpy as np
@@ -114,7 +114,13 @@ ALIGNED = 8
 
 def check_heaps(path: Path) -> None:
     """Raise ValueError if a heap is damaged. Raises OSError."""
-    with path.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+    with path.open("rb") as file:
+        check_heaps_in(file)
+
+
+def check_heaps_in(file: IO[bytes]) -> None:
+    """Like `check_heaps`, for a file that is open."""
+    with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         place = data.find(START)
         while place >= 0:
             if not _is_whole_heap(data, place):
@@ -228,12 +234,12 @@ def root_text(file: h5py.File, name: str) -> str:
 
     The type is checked first, since h5py crashes on damaged types.
     """
-    if name not in file.attrs:
+    if not h5a.exists(file.id, name.encode()):
         return ""
-    attribute = file.attrs.get_id(name)
+    attribute = h5a.open(file.id, name.encode())
     if not isinstance(attribute.get_type(), h5py.h5t.TypeStringID) or attribute.shape != ():
         return ""
-    value = file.attrs[name]
+    value = attribute_of(file, name.encode())
     return value.decode("utf-8", "replace") if isinstance(value, bytes) else value
 
 
@@ -378,11 +384,19 @@ def member_of(group: h5py.Group, path: str) -> FixedTable | h5py.Group | h5py.Da
     return h5py.Group(member) if isinstance(member, h5g.GroupID) else h5py.Datatype(member)
 
 
-def plain_attributes(one: h5py.Group) -> dict[str, Any]:
+class PlainGroup(NamedTuple):
+    """Stands for a group whose attributes are stored in another way. They are plain values."""
+
+    attrs: dict[str, Any]
+
+
+def plain_attributes(one: h5py.Group | PlainGroup) -> dict[str, Any]:
     """The attributes as plain Python values, arrays as tuples.
 
     Bytes that are not UTF-8 are escaped. In files with digests they count as damage.
     """
+    if isinstance(one, PlainGroup):
+        return dict(one.attrs)
     found = {}
     attributes = one.attributes if isinstance(one, FixedGroup) else attributes_of(one)
     for name, value in attributes.items():

@@ -52,21 +52,14 @@ class OfNodes:
 
     def __getitem__(self, rows: slice) -> np.ndarray:
         start, stop, _ = rows.indices(self.shape[0])
-        return read_together([self], start, stop)[0]
+        block = self.empty(stop - start)
+        for part in self.run.parts if block.size else ():
+            block[:, part.nodes] = self.run.file(part)[self.path][start:stop]
+        return block
 
     def empty(self, rows: int) -> np.ndarray:
         """A block of rows without data."""
         return np.full((rows, *self.shape[1:]), self.column.missing, self.column.dtype)
-
-
-def read_together(tables: Sequence[OfNodes], start: int, stop: int) -> list[np.ndarray]:
-    """The same rows of several tables. Each part is opened at most once."""
-    run, blocks = tables[0].run, [table.empty(stop - start) for table in tables]
-    for part in run.parts:
-        for table, block in zip(tables, blocks, strict=True):
-            if block.size:
-                block[:, part.nodes] = run.file(part)[table.path][start:stop]
-    return blocks
 
 
 def joined(run: Run) -> Joined:

@@ -6,6 +6,7 @@ temporary name next to OUT and then renamed, so an incomplete OUT never exists. 
 parts again gives the same file.
 """
 
+import contextlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -54,13 +55,14 @@ def merge(
         raise ResultsError(
             f"{out} exists already; the parts are kept, and --force replaces the file"
         )
-    run = collect(folder.path, known)
-    wrong = [*run.damage.values(), *run.nobodys]
-    for path, what in wrong:
-        note(f"{path} {what}")
     try:
-        with replacing(out, folder.temporary) as temporary:
-            merged_file.write(temporary, run)
+        run = collect(folder.path, known)
+        with contextlib.closing(run.file):
+            wrong = [*run.damage.values(), *run.nobodys]
+            for path, what in wrong:
+                note(f"{path} {what}")
+            with replacing(out, folder.temporary) as temporary:
+                merged_file.write(temporary, run)
     except FAULTS as error:
         why = getattr(error, "strerror", None) or first_line(error)
         raise ResultsError(

@@ -4,7 +4,6 @@
 compression.
 """
 
-import contextlib
 import hashlib
 import io
 import json
@@ -65,11 +64,10 @@ def write(path: Path, run: Run) -> None:
 
     Raises OSError. The file is then unusable.
     """
-    with contextlib.closing(run.file):
-        if len(run.parts) == len(run.states) and all(part.file for part in run.parts):
-            path.write_bytes(_small_file(run, path.parent))
-        else:
-            _write_in_place(path, run)
+    if len(run.parts) == len(run.states) and all(part.file for part in run.parts):
+        path.write_bytes(_small_file(run))
+    else:
+        _write_in_place(path, run)
     file_digest.complete(path)
 
 
@@ -79,7 +77,7 @@ def _write_in_place(path: Path, run: Run) -> None:
         reserve(file, 0)
         parts, root = joined(run), NewGroup(file.id)
         groups = {name: Group(file, name, root) for name in _REGULAR}
-        _write_regular(groups, parts, run, path.parent)
+        _write_regular(groups, parts, run)
         _complete(file, root, groups, parts, run)
     finally:
         close_trimmed(file, path)
@@ -89,13 +87,12 @@ _REGULAR = ("ranks", "cycles", "overlay", "partition", "models")
 """The groups whose tables have the same shapes with any seed."""
 
 
-def _write_regular(groups: Mapping[str, Tables], parts: Joined, run: Run, folder: Path) -> None:
-    """folder: where rows may be put meanwhile."""
+def _write_regular(groups: Mapping[str, Tables], parts: Joined, run: Run) -> None:
     groups["ranks"].put_all(parts["ranks"])
-    _write_cycles(groups["cycles"], parts, run, folder)
+    _write_cycles(groups["cycles"], parts, run)
     overlay = groups["overlay"]
     views = overlay.put_all(parts["overlay"])
-    _fill(overlay, [overlay.create("views")], views, folder)
+    _fill(overlay, [overlay.create("views")], views)
     _write_partition(groups["partition"], run)
     _write_models(groups["models"], run)
 
@@ -139,7 +136,7 @@ def _value_texts(group: NewGroup) -> dict[str, str]:
 # Cycles, views and hub groups.
 
 
-def _write_cycles(group: Tables, root: Joined, run: Run, folder: Path) -> None:
+def _write_cycles(group: Tables, root: Joined, run: Run) -> None:
     sources = group.put_all(root["cycles"])
     row_bytes = sum(
         math.prod(one.shape[1:]) * np.dtype(one.column.dtype).itemsize for one in sources
@@ -153,7 +150,7 @@ def _write_cycles(group: Tables, root: Joined, run: Run, folder: Path) -> None:
         one.name: group.create(replace(one, unit=loss) if one.name in losses else one, most_rows)
         for one in (source.column for source in sources)
     }
-    _fill(group, [*made.values()], sources, folder)
+    _fill(group, [*made.values()], sources)
     tested = run.file(run.first)["partition/test_counts"][:]
     if root["provenance"].attrs.get(TESTED_ON) == OWN_SAMPLES:
         tested = np.zeros_like(tested)  # nodes are asked different samples, so this stays NaN
@@ -179,15 +176,13 @@ def _fill_classes(group: Tables, accuracy: h5py.Dataset, tested: np.ndarray, run
         write_rows(table, start, block)
 
 
-def _fill(
-    group: Tables, made: Sequence[h5py.Dataset], sources: Sequence[OfNodes], folder: Path
-) -> None:
+def _fill(group: Tables, made: Sequence[h5py.Dataset], sources: Sequence[OfNodes]) -> None:
     """Copy the rows of all parts, one block at a time."""
     digests = [integrity.begin(table) for table in made]
     ranges = list(row_ranges(made))
     names = [source.column.name for source in sources]
     small = {}
-    for (start, _), blocks in zip(ranges, of_all_nodes(sources, ranges, folder), strict=True):
+    for (start, _), blocks in zip(ranges, of_all_nodes(sources, ranges), strict=True):
         group.reserve(sum(block.nbytes for block in blocks))
         for name, table, block, digest in zip(names, made, blocks, digests, strict=True):
             if block.size:
@@ -587,10 +582,10 @@ class _Collected(Tables):
         pass
 
 
-def _small_file(run: Run, folder: Path) -> bytes:
+def _small_file(run: Run) -> bytes:
     """The merged file of parts that are in memory."""
     parts, collected = joined(run), {name: _Collected(name) for name in _REGULAR}
-    _write_regular(collected, parts, run, folder)
+    _write_regular(collected, parts, run)
     blank, written = _blank(collected)
     content = io.BytesIO(blank)
     with InMemory(content, "r+", libver=LIBVER) as file:

@@ -5,6 +5,9 @@
 
 Merging, resuming and the analysis read parts through this view, and know no version. Digests are
 those of the stored file, so they are checked without the view.
+
+Up to schema 1.22, a part stored just what this view shows: a dataset for each column, and groups
+with attributes. Now its columns are packed (packing.py), and its attributes are JSON (part_texts.py).
 """
 
 import functools
@@ -16,8 +19,20 @@ import h5py
 import numpy as np
 
 from ..files import stored_options
-from .integrity import member_of, plain_attributes
-from .schema import COMMITTED, LONGEST_SHORT_LIST, ONCE, PART_COLUMNS, PHASES, SINCE, minor_of
+from . import packing
+from .integrity import PlainGroup, Wrong, member_of, plain_attributes
+from .packing import PACKED, PARTITION, Layout, PackedColumn
+from .part_texts import END, END_ATTRIBUTES, START, End, Start, shared
+from .schema import (
+    COMMITTED,
+    GROWING,
+    LONGEST_SHORT_LIST,
+    ONCE,
+    PART_COLUMNS,
+    PHASES,
+    SINCE,
+    minor_of,
+)
 from .upgrade import EARLIER_KINDS
 
 
@@ -28,11 +43,20 @@ class PartFile:
     everywhere and take no memory: later ones, those with empty rows, and a partition or models
     that the run does not have.
 
-    - opened: all its objects by path, if they are open or in memory; `file` is then only their root
+    - file: it is closed with the view; None: the caller closes it, or there is none
+    - opened: all its objects by path, if they are open or in memory; the root is ''
+    - start: what its dataset `start` says, if that is not among them
+
+    Reading raises integrity.FAULTS.
     """
 
-    def __init__(self, file: h5py.Group, opened: Mapping[str, Any] | None = None):
-        self._file, self._opened = file, opened or {}
+    def __init__(
+        self,
+        file: h5py.File | None,
+        opened: Mapping[str, Any] | None = None,
+        start: Start | None = None,
+    ):
+        self._file, self._opened, self._given = file, opened or {}, start
 
     def __enter__(self) -> PartFile:
         return self
@@ -41,7 +65,7 @@ class PartFile:
         self.close()
 
     def close(self) -> None:
-        if not self._opened:
+        if self._file is not None:
             self._file.close()
 
     def __getitem__(self, path: str) -> Any:
@@ -58,7 +82,9 @@ class PartFile:
     @functools.cached_property
     def attrs(self) -> dict[str, Any]:
         """The `plain_attributes` of the root. `run_id` and `scenario` are empty if unknown."""
-        attrs = plain_attributes(self._file)
+        attrs = plain_attributes(self._opened.get("", self._file))
+        if self._start is not None:
+            attrs = self._start.root | attrs
         minor = minor_of(attrs["schema_version"])
         if minor == 0:
             attrs.setdefault("run_id", "")
@@ -87,6 +113,14 @@ class PartFile:
         return config
 
     @functools.cached_property
+    def end(self) -> End:
+        """What was written after the last cycle. The part must be finished."""
+        if self._start is not None:
+            return End.read(self[END])
+        root = {name: self.attrs[name] for name in END_ATTRIBUTES if name in self.attrs}
+        return End(root, plain_attributes(self["facts"]), {})
+
+    @functools.cached_property
     def lengths(self) -> dict[str, int]:
         """The lengths of the dimensions that are fixed at the start of a run."""
         attrs = self.attrs
@@ -105,14 +139,76 @@ class PartFile:
         """The members of each valid report, see schema.MEMBERS. Long lists may share an array."""
         stored = self["groups/members"][: committed["members"]]
         lists: list[np.ndarray] = []
-        start = 0
+        start, longest_whole = 0, LONGEST_SHORT_LIST if self._start is None else 1
         for size in self["groups/size"][: committed["groups"]].tolist():
-            is_repeated = size > LONGEST_SHORT_LIST and stored[start] < 0
+            is_repeated = size > longest_whole and stored[start] < 0
             lists.append(lists[stored[start]] if is_repeated else stored[start : start + size])
             start += 1 if is_repeated else size
         return lists
 
+    def start_of_copy(self) -> Start:
+        """What `start` says in a part whose rows are those that `packed` returns."""
+        columns = {kind: layout.text for kind, layout in self._layouts.items()}
+        if self._start is not None:
+            return self._start._replace(root=self.attrs, columns=columns)
+        config, provenance = (plain_attributes(self[name]) for name in ("config", "provenance"))
+        return Start(shared(self.attrs), shared(config), shared(provenance), columns)
+
+    def layout(self, kind: str) -> Layout:
+        """The layout of the rows that `packed` returns. kind: an entry of COMMITTED."""
+        return self._layouts[kind]
+
+    def has_todays_layout(self, kind: str) -> bool:
+        """Whether this kind of rows is stored in `layout`. Its columns then need no checks."""
+        return (
+            self._start is not None and self._packed_table(kind)[0].text == self.layout(kind).text
+        )
+
+    def packed(self, kind: str, rows: slice) -> np.ndarray:
+        """All columns of some valid rows, in today's `layout`: uint8 [rows, bytes]."""
+        layout = self.layout(kind)
+        if self.has_todays_layout(kind):
+            return np.asarray(self[PACKED[kind]][rows])
+        blocks = {path: self[path][rows] for path in layout.fields}
+        return layout.pack(rows.stop - rows.start, blocks)
+
+    @functools.cached_property
+    def _layouts(self) -> Mapping[str, Layout]:
+        return packing.layouts_of(self.lengths)
+
+    @functools.cached_property
+    def _start(self) -> Start | None:
+        """None for a part up to schema 1.22."""
+        table = self._object(START)
+        return self._given if table is None else Start.read(table)
+
     def _stored(self, path: str) -> Any:
+        if self._start is None:
+            return self._object(path)
+        if path in ("config", "provenance"):
+            return PlainGroup(getattr(self._start, path))
+        if path == "models/sha256" and self._object(END) is not None:
+            return np.array(self.end.models["sha256"], PART_COLUMNS[path].dtype)
+        if path.startswith(f"{PARTITION}/") and PARTITION in self._start.columns:
+            column = self._column(PARTITION, path)
+            return None if column is None else column[0]
+        return self._column(GROWING[path].in_parts, path) if path in GROWING else self._object(path)
+
+    def _column(self, kind: str, path: str) -> PackedColumn | None:
+        layout, table = self._packed_table(kind)
+        return PackedColumn(table, layout.fields[path]) if path in layout.fields else None
+
+    def _packed_table(self, kind: str) -> tuple[Layout, Any]:
+        """The stored layout and the table of a kind of rows, or of the partition."""
+        assert self._start is not None
+        path, layout = PACKED.get(kind, kind), packing.parsed(self._start.columns[kind])
+        if (table := self._object(path)) is None:
+            raise Wrong(f"/{path}", "is missing")
+        if table.dtype != np.uint8 or table.shape[1:] != (layout.width,):
+            raise Wrong(f"/{path}", f"does not have rows of {layout.width} bytes")
+        return layout, table
+
+    def _object(self, path: str) -> Any:
         try:
             return self._opened[path] if self._opened else member_of(self._file, path)
         except KeyError:

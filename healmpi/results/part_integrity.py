@@ -12,20 +12,22 @@ A chain of SHA-256 covers the start of the file, each flush, and the end.
 
 Each digest is the SHA-256 of these lines, in this order. Every line ends with a newline.
 
-    the start     attribute / NAME VALUE          each root attribute except END_ATTRIBUTES,
-                                                  `finished` and `end_sha256`, by name
-                  attribute config NAME VALUE     the same for the groups `config` and `provenance`
-                  dataset partition/NAME DIGEST   existing datasets, ordered as in
-                                                  schema.PART_TABLES
-                  table GROUP/NAME TYPE WIDTH     existing growing tables, in the same order
+    the start     attribute / NAME VALUE          each root attribute except `finished` and
+                                                  `end_sha256`, by name
+                  dataset start DIGEST            see part_texts.py
+                  dataset partition DIGEST        if it exists, see packing.py
+                  table NAME TYPE WIDTH           the growing tables, ordered as in packing.PACKED
     a flush       the 32 bytes of the previous row, then for each growing table, in the same order:
-                  table GROUP/NAME TYPE WIDTH START STOP
+                  table NAME TYPE WIDTH START STOP
                   and, without a newline, its rows START to STOP - 1, which are those between the
                   counts of the previous row and of this row
     the end       flush HEX                       the last row of `flushes`, 72 bytes
-                  attribute / NAME VALUE          END_ATTRIBUTES, by name
-                  attribute facts NAME VALUE      attributes of the group `facts`
-                  dataset models/NAME DIGEST      existing datasets
+                  dataset end DIGEST
+                  dataset models/parameters DIGEST    if it exists
+
+Up to schema 1.22, each column was a dataset with a line of its own, ordered as in schema.PART_TABLES.
+In place of `start` there were the attributes of the groups `config` and `provenance`. In place of
+`end` there were END_ATTRIBUTES of the root, which the start leaves out, and those of the group `facts`.
 
 VALUE and DIGEST are defined in integrity.py. TYPE is numpy's dtype.str. WIDTH is the shape of a
 row: lengths joined by x, or `scalar`. Numbers are little-endian.
@@ -51,11 +53,22 @@ import numpy as np
 
 from . import Damage
 from .integrity import FAULTS, FixedGroup, digest, first_line, row_bytes, shape_text, value_text
+from .packing import PACKED, PARTITION
 from .part_file import PartFile
+from .part_texts import END, END_ATTRIBUTES, START
 from .schema import COMMITTED, GROWING, PART_TABLES
 
 FLUSHES, END_DIGEST = "flushes", "end_sha256"
-END_ATTRIBUTES = ("audit", "audited", "survivors_finished")
+
+_ENTRIES = {
+    **{path: COMMITTED.index(column.in_parts) for path, column in GROWING.items()},
+    **{path: COMMITTED.index(kind) for kind, path in PACKED.items()},
+}
+"""For the growing tables of all versions, by path, the index of the entry that counts the rows."""
+
+_AT_START = (START, PARTITION, *(f"partition/{one.name}" for one in PART_TABLES["partition"]))
+_AT_END = (END, *(f"models/{one.name}" for one in PART_TABLES["models"]))
+"""The datasets of all versions that are written once."""
 
 ROW = len(COMMITTED) + 4
 """Length of a row of `flushes`."""
@@ -84,19 +97,19 @@ START and STOP.
 
 
 def first_row(
-    file: h5py.Group, partition: Mapping[str, str], tables: Mapping[str, Table]
+    file: h5py.Group, digests: Mapping[str, str], tables: Mapping[str, Table]
 ) -> np.ndarray:
     """The first row of `flushes`, for the start: int64 [ROW].
 
-    - partition: digests of the datasets in the group `partition`, by path
+    - digests: those of the datasets that are written at the start, by path
     - tables: the growing tables, see `growing`
     """
     leave_out = {*END_ATTRIBUTES, END_DIGEST, "finished"}
     root = _fixed(file)
     lines = _attributes("/", root, sorted(root.attributes.keys() - leave_out))
-    for name in ("config", "provenance"):
+    for name in () if START in digests else ("config", "provenance"):
         lines += _attributes(name, root.member(name))
-    lines += _datasets("partition", partition)
+    lines += _datasets(_AT_START, digests)
     lines += [_table(name, table) for name, table in tables.items()]
     return _row(
         np.zeros(len(COMMITTED), np.int64), hashlib.sha256("\n".join([*lines, ""]).encode())
@@ -105,10 +118,7 @@ def first_row(
 
 def heads(tables: Mapping[str, Table]) -> list[Head]:
     """The `Head` of each growing table, which is the same in every flush."""
-    return [
-        (name, COMMITTED.index(GROWING[name].in_parts), _table(name, table))
-        for name, table in tables.items()
-    ]
+    return [(name, _ENTRIES[name], _table(name, table)) for name, table in tables.items()]
 
 
 def next_row(
@@ -135,31 +145,30 @@ def chain_again(file: h5py.File, last: int) -> None:
     """Recompute the digests of the start and of `last` flushes, after the start has changed."""
     tables = growing(file)
     known, read = heads(tables), _Ahead(tables)
-    partition = {
-        f"partition/{name}": digest(table) for name, table in file.get("partition", {}).items()
-    }
-    rows = [first_row(file, partition, tables)]
+    rows = [first_row(file, _digests(file, _AT_START), tables)]
     for counts in file[FLUSHES][1 : last + 1, : len(COMMITTED)].tolist():
         rows.append(next_row(rows[-1], counts, known, read))
     file[FLUSHES][: len(rows)] = np.stack(rows)
     file["committed"][...] = rows[-1]
 
 
-def end_digest(file: h5py.Group, last: np.ndarray, models: Mapping[str, str]) -> str:
+def end_digest(file: h5py.Group, last: np.ndarray, digests: Mapping[str, str]) -> str:
     """SHA-256 of the end, in hexadecimal digits.
 
     - last: the last row of `flushes`
-    - models: digests of the datasets, by path
+    - digests: those of the datasets that are written at the end, by path
     """
-    root = _fixed(file)
-    lines = [f"flush {last.tobytes().hex()}", *_attributes("/", root, END_ATTRIBUTES)]
-    lines += [*_attributes("facts", root.member("facts")), *_datasets("models", models)]
+    root, lines = _fixed(file), [f"flush {last.tobytes().hex()}"]
+    if END not in digests:
+        lines += _attributes("/", root, END_ATTRIBUTES)
+        lines += _attributes("facts", root.member("facts"))
+    lines += _datasets(_AT_END, digests)
     return hashlib.sha256("\n".join([*lines, ""]).encode()).hexdigest()
 
 
 def growing(file: h5py.File | Found) -> dict[str, h5py.Dataset]:
     """The existing growing tables, by path, in their fixed order."""
-    return {name: file[name] for name in GROWING if name in file}
+    return {name: file[name] for name in _ENTRIES if name in file}
 
 
 def _fixed(file: h5py.Group) -> FixedGroup:
@@ -175,8 +184,7 @@ def _attributes(where: str, group: FixedGroup, names: Sequence[str] = ()) -> lis
     ]
 
 
-def _datasets(group: str, digests: Mapping[str, str]) -> list[str]:
-    paths = [f"{group}/{one.name}" for one in PART_TABLES[group]]
+def _datasets(paths: Sequence[str], digests: Mapping[str, str]) -> list[str]:
     return [f"dataset {path} {digests[path]}" for path in paths if path in digests]
 
 
@@ -191,9 +199,9 @@ def _row(counts: np.ndarray, found: Any) -> np.ndarray:
 # Check digests.
 
 
-def last_cycle(found: Found | PartFile, cycles: int) -> int | None:
+def last_cycle(file: PartFile, cycles: int) -> int | None:
     """The cycle number in row `cycles` - 1 of the part; None if `cycles` is 0."""
-    return int(found["cycles/cycle"][cycles - 1]) if cycles else None
+    return int(file["cycles/cycle"][cycles - 1]) if cycles else None
 
 
 def undamaged(found: Found, path: Path) -> tuple[np.ndarray, Damage | None]:
@@ -205,7 +213,8 @@ def undamaged(found: Found, path: Path) -> tuple[np.ndarray, Damage | None]:
     rows = flushes[: rows_there(flushes)]
     rows = rows[: np.flatnonzero(rows.any(axis=1)).max(initial=0) + 1]
     tables = growing(found)
-    if not np.array_equal(rows[0], first_row(found[""], _digests(found, "partition"), tables)):
+    digests = _digests(found, _AT_START)
+    if not np.array_equal(rows[0], first_row(found[""], digests, tables)):
         start = "the data written at the start (configuration, provenance, partition)"
         raise Damage(path, "/", f"fails the SHA-256 check of {start}")
     fitting = np.flatnonzero((rows == committed).all(axis=1))
@@ -213,7 +222,7 @@ def undamaged(found: Found, path: Path) -> tuple[np.ndarray, Damage | None]:
     good, why = _follow(tables, rows[: last + 1])
     if fitting.size and good == last:
         return rows[good], None
-    cycle = last_cycle(found, int(rows[good, 0]))
+    cycle = last_cycle(PartFile(None, found), int(rows[good, 0]))
     if not fitting.size:
         table, why = "committed", "does not match any row of the table 'flushes'"
     else:
@@ -251,25 +260,24 @@ def rows_there(table: h5py.Dataset) -> int:
     return min(len(table), table.id.get_storage_size() // row_bytes(table))
 
 
-def _digests(found: Found, group: str) -> dict[str, str]:
-    """Digests of all datasets in a group, by path."""
-    return {path: digest(one) for path, one in found.items() if path.startswith(f"{group}/")}
+def _digests(found: h5py.File | Found, paths: Sequence[str]) -> dict[str, str]:
+    """Digests of the datasets that there are at these paths."""
+    there = {path: found[path] for path in paths if path in found}
+    return {path: digest(one) for path, one in there.items() if not isinstance(one, h5py.Group)}
 
 
 def check_end(found: Found, path: Path, last: np.ndarray) -> Damage | None:
     """Check what was written at the end. Returns the damage, or None."""
     try:
-        file, models = found[""], _digests(found, "models")
-        holds = (
-            file.attrs["finished"] == 1
-            and file.attrs[END_DIGEST] == end_digest(file, last, models).encode()
-        )
+        root = found[""]
+        expected = end_digest(root, last, _digests(found, _AT_END)).encode()
+        holds = root.attributes["finished"] == 1 and root.attributes[END_DIGEST] == expected
         why = "fail their SHA-256 check"
     except FAULTS as error:
         holds, why = False, f"cannot be read ({first_line(error)})"
     if holds:
         return None
-    good = good_to(last_cycle(found, int(last[0])))
+    good = good_to(last_cycle(PartFile(None, found), int(last[0])))
     why = f"and other data written at the end (models, audit) {why}; {good}"
     return Damage(path, "facts", why)
 

@@ -7,7 +7,6 @@ A part is used up to its first damaged flush, see part_integrity.py. Parts befor
 digests, so their numbers are checked instead.
 """
 
-import io
 import os
 import re
 import time
@@ -21,10 +20,11 @@ import numpy as np
 
 from ..files import locks
 from . import Damage, ResultsError, Unreachable, hosting, validation
-from .integrity import Wrong, damage_of, plain_attributes, plain_objects
+from .integrity import SMALL_BYTES, Wrong, damage_of, plain_attributes, plain_objects
+from .packing import PARTITION
+from .part_copies import Copies
 from .part_file import PartFile
 from .part_integrity import (
-    END_ATTRIBUTES,
     FLUSHES,
     ROW,
     Found,
@@ -33,7 +33,8 @@ from .part_integrity import (
     last_cycle,
     undamaged,
 )
-from .reader import check_schema, closed_on_error, once, open_unchecked
+from .part_texts import END_ATTRIBUTES, START, shared
+from .reader import check_schema, closed_on_error, once, open_apart
 from .schema import (
     COMMITTED,
     PART_ATTRIBUTES,
@@ -122,34 +123,24 @@ def rank_of(path: Path) -> int | None:
     return int(name[1]) if name and path.name == f"rank-{int(name[1]):05d}.h5" else None
 
 
+CACHE_BYTES = 64 * 1024
+"""HDF5's cache for each table. From a larger chunk, it reads only the column that is asked for."""
+
+
 def open_part(path: Path) -> PartFile:
     """Open a part that has been examined, for reading. Raises ResultsError."""
-    return PartFile(open_unchecked(path))
+    return PartFile(open_apart(path, rdcc_nbytes=CACHE_BYTES))
 
 
-class _Apart(io.FileIO):
-    """A file object that HDF5 treats as different from all other open files.
+def _keep_index(file: h5py.File) -> None:
+    """Have HDF5 keep its index of the tables in memory, for a part that a run may be writing.
 
-    Otherwise HDF5 would reuse what it has cached about the structure, which changes when a run
-    writes more.
+    The index on disk changes as the part grows, but existing rows stay where they are.
     """
-
-    def __del__(self) -> None:
-        self.close()
-
-
-def _open_growing(path: Path) -> h5py.File:
-    """Open a part that a run may be writing.
-
-    HDF5 is set up to keep its index of the tables in memory. The index on disk changes as the part
-    grows, but existing rows stay where they are.
-    """
-    file = h5py.File(_Apart(path), "r")
     config = file.id.get_mdc_config()
     config.evictions_enabled = False
     config.incr_mode = config.flash_incr_mode = config.decr_mode = 0
     file.id.set_mdc_config(config)
-    return file
 
 
 OWN_FILE = os.O_NOFOLLOW | os.O_NONBLOCK
@@ -250,20 +241,38 @@ def examine(path: Path, verify: bool = True, reading: bool = False) -> Part:
 
     Raises ResultsError if it cannot be read at all.
     """
-    file = open_unchecked(path, _open_growing if reading else None)
-    with closed_on_error(file), damage_of(path):
-        check_schema(path, file, PART_SCHEMA)
-        if path.is_symlink() and not reading:
-            raise Damage(path, "the file", "is a symbolic link; a part must be a regular file")
-        part = _examined(plain_objects(file, path), path, verify)
+    part, file = _open_and_examine(path, verify, reading)
     if reading:
-        return replace(part, file=PartFile(file))
+        return replace(part, file=file)
     file.close()
     return part
 
 
+def _open_and_examine(
+    path: Path, verify: bool = True, reading: bool = False
+) -> tuple[Part, PartFile]:
+    """Like `examine`. Also returns the open file."""
+    stored = open_apart(path, rdcc_nbytes=CACHE_BYTES)
+    with closed_on_error(stored), damage_of(path):
+        if reading:
+            _keep_index(stored)
+        check_schema(path, stored, PART_SCHEMA)
+        if not reading and path.is_symlink():
+            raise Damage(path, "the file", "is a symbolic link; a part must be a regular file")
+        found = plain_objects(stored, path, with_attributes=True)
+        for name in (START, PARTITION):  # the checks would read them several times
+            if isinstance(table := found.get(name), h5py.Dataset) and table.nbytes <= SMALL_BYTES:
+                found[name] = table[:]
+        file = PartFile(stored, found)
+        # A reader has all parts open, and each of their open tables would take memory.
+        return _examined(file, found, path, verify), PartFile(stored) if reading else file
+
+
 _MODELS = {path: one for path, one in PART_COLUMNS.items() if path.startswith("models/")}
 _BEFORE_END = {path: one for path, one in PART_COLUMNS.items() if path not in _MODELS}
+_PLAIN_NUMBERS = {path: one for path, one in _BEFORE_END.items() if path != "groups/members"}
+"""In parts with digests, a member can also stand for an earlier list, see schema.MEMBERS."""
+
 _COUNTS = {"committed": Column("committed", "i8", ("count",), "1", 0, "")}
 _CHAIN = {FLUSHES: Column(FLUSHES, "i8", ("flush", "count"), "1", 0, "")}
 
@@ -273,15 +282,15 @@ _SAME = (
 """Attributes that must be equal in all parts of a run."""
 
 
-def _examined(found: Found, path: Path, verify: bool) -> Part:
-    file = PartFile(found[""], found)
+def _examined(file: PartFile, found: Found, path: Path, verify: bool) -> Part:
     attrs = file.attrs
     provenance = validation.check_attributes(file, attrs, PART_ATTRIBUTES)["provenance"]
-    _hosted(
-        attrs, provenance
-    )  # wrong numbers of nodes are reported before the tables that have them
+    # Wrong numbers of nodes are reported before the tables that have them.
+    _hosted(attrs, provenance)
     sealed = minor_of(attrs["schema_version"]) >= SEALED_SINCE
-    columns = _BEFORE_END | _COUNTS | (_CHAIN if sealed else {})
+    as_declared = set(filter(file.has_todays_layout, COMMITTED))
+    columns = {path: one for path, one in _BEFORE_END.items() if one.in_parts not in as_declared}
+    columns |= _COUNTS | (_CHAIN if sealed else {})
     lengths = file.lengths | {"count": ROW if sealed else len(COMMITTED)}
     validation.check_tables(file, columns, lengths, growing=True)
     chained = verify and sealed
@@ -290,8 +299,8 @@ def _examined(found: Found, path: Path, verify: bool) -> Part:
         rows, damage = once(path, "flushes", lambda: undamaged(found, path))
     committed = dict(zip(COMMITTED, rows.tolist(), strict=False))
     if not chained:
-        nodes = attrs["total_nodes"]
-        once(path, "numbers", lambda: validation.check_numbers(file, _BEFORE_END, nodes, committed))
+        nodes, checked = attrs["total_nodes"], _PLAIN_NUMBERS if sealed else _BEFORE_END
+        once(path, "numbers", lambda: validation.check_numbers(file, checked, nodes, committed))
     finished = bool(attrs.get("finished")) and damage is None
     if finished and chained:
         damage = once(path, "end", lambda: check_end(found, path, rows))
@@ -303,7 +312,7 @@ def _examined(found: Found, path: Path, verify: bool) -> Part:
 
 def as_written(path: Path, found: Found, committed: dict[str, int]) -> Part:
     """A part that this process has just finished, from its contents in memory. Nothing is checked."""
-    file = PartFile(found[""], found)
+    file = PartFile(None, found)
     return replace(_part(path, file, committed, True, None), file=file)
 
 
@@ -312,13 +321,14 @@ def _part(
 ) -> Part:
     attrs, provenance = file.attrs, plain_attributes(file["provenance"])
     alike = {name: attrs[name] for name in _SAME}
-    alike[hosting.RANK_OF_NODES] = provenance.get(hosting.RANK_OF_NODES)
+    alike |= shared({hosting.RANK_OF_NODES: provenance.get(hosting.RANK_OF_NODES)})
     alike["test_counts"] = file["partition/test_counts"][:].tolist()
+    at_start = {name: one for name, one in attrs.items() if name not in END_ATTRIBUTES}
     return Part(
         path=path,
-        attrs={name: one for name, one in attrs.items() if finished or name not in END_ATTRIBUTES},
+        attrs=at_start | (file.end.root if finished else {}),
         hosted=_hosted(attrs, provenance),
-        facts=plain_attributes(file["facts"]) if finished else {},
+        facts=file.end.facts if finished else {},
         committed=committed,
         last_cycle=last_cycle(file, committed["cycles"]),
         finished=finished,
@@ -351,28 +361,51 @@ Each takes memory, and a rank needs most of its `ulimit -n` for the connections 
 
 
 class Files:
-    """Keeps the parts of a run open.
+    """Keeps the parts of a run readable, without opening them again if that is possible.
 
-    On some file systems, opening a file takes longer than reading what is needed of it.
+    On some file systems, opening a file takes longer than reading what is needed of it. Up to
+    MOST_OPEN parts stay open. If there are more, their data are copied, as far as the disk has room.
+
+    - parts: those that have a file keep it
     """
 
     def __init__(self, parts: Sequence[Part]) -> None:
         self._open = {part.path: part.file for part in parts if part.file is not None}
+        self._copies: Copies | None = None
+        self._copied: dict[Path, PartFile] = {}
 
     def __call__(self, part: Part) -> PartFile:
-        """The open file of a part. Raises ResultsError."""
-        if part.path not in self._open:
-            if len(self._open) >= MOST_OPEN:
-                # The parts are read round-robin, so the one that was opened last is the last to be
-                # needed again.
-                self._open.popitem()[1].close()
-            self._open[part.path] = open_part(part.path)
-        return self._open[part.path]
+        """The open file of a part, or its copy. Raises ResultsError."""
+        file = self._copied.get(part.path) or self._open.get(part.path)
+        return file or self._keep_open(part, open_part(part.path))
+
+    def copy_into(self, folder: Path) -> None:
+        """Copy the parts that are added from now on. Raises OSError."""
+        self._copies = Copies(folder)
+
+    def add(self, part: Part, file: PartFile) -> None:
+        """Take over the open file of a part. Raises integrity.FAULTS."""
+        with closed_on_error(file):
+            if self._copies is not None and self._copies.has_room_for(part.path):
+                self._copied[part.path] = self._copies.add(file, part.committed, part.finished)
+                file.close()
+            else:
+                self._keep_open(part, file)
+
+    def _keep_open(self, part: Part, file: PartFile) -> PartFile:
+        if len(self._open) >= MOST_OPEN:
+            # The parts are read round-robin, so the one that was opened last is the last to be
+            # needed again.
+            self._open.popitem()[1].close()
+        self._open[part.path] = file
+        return file
 
     def close(self) -> None:
         """Close all files."""
         while self._open:
             self._open.popitem()[1].close()
+        if self._copies is not None:
+            self._copies.close()
 
 
 @dataclass(frozen=True, slots=True)
@@ -430,20 +463,35 @@ def collect(folder: Path, known: Part | None = None) -> Run:
     """Collect the parts in a folder into a run, for merging. known: one that need not be read.
 
     Raises ResultsError if no part can be read, if they do not belong together, or if they are of
-    a later version, whose additions would be lost.
+    a later version, whose additions would be lost. Raises integrity.FAULTS if they cannot be copied.
     """
     paths = part_files(folder)
     parts = [known] if known is not None and known.path in paths else []
-    others, errors = read_parts([path for path in paths if not parts or path != parts[0].path])
-    parts += others
-    for part in parts:
-        version = part.attrs["schema_version"]
-        if minor_of(version) > minor_of(SCHEMA_VERSION):
-            raise ResultsError(
-                f"{part.path} has schema version {version}, but this version of healmpi merges "
-                f"only parts up to {SCHEMA_VERSION}"
-            )
-    return _run(folder, parts, errors)
+    errors: dict[Path, ResultsError] = {}
+    files = Files(parts)
+    with closed_on_error(files):
+        if len(paths) > MOST_OPEN:
+            files.copy_into(folder.parent)
+        for path in [path for path in paths if not parts or path != parts[0].path]:
+            try:
+                part, file = _open_and_examine(path)
+            except ResultsError as error:
+                errors[path] = error
+                continue
+            with closed_on_error(file):
+                _check_not_later(part)
+            files.add(part, file)
+            parts.append(part)
+        return _run(folder, parts, errors, files)
+
+
+def _check_not_later(part: Part) -> None:
+    version = part.attrs["schema_version"]
+    if minor_of(version) > minor_of(SCHEMA_VERSION):
+        raise ResultsError(
+            f"{part.path} has schema version {version}, but this version of healmpi merges "
+            f"only parts up to {SCHEMA_VERSION}"
+        )
 
 
 def collect_for_reading(folder: Path, verify: bool) -> Run:
@@ -464,13 +512,13 @@ def collect_for_reading(folder: Path, verify: bool) -> Run:
                 raise
             except ResultsError as error:
                 errors[path] = error
-        return _run(folder, parts, errors)
+        return _run(folder, parts, errors, Files(parts))
     except BaseException:
         Files(parts).close()
         raise
 
 
-def _run(folder: Path, parts: list[Part], errors: dict[Path, ResultsError]) -> Run:
+def _run(folder: Path, parts: list[Part], errors: dict[Path, ResultsError], files: Files) -> Run:
     """The run that consists of these parts.
 
     - errors: the error of each unusable part, by path
@@ -478,7 +526,6 @@ def _run(folder: Path, parts: list[Part], errors: dict[Path, ResultsError]) -> R
     if not parts:
         raise ResultsError(f"{folder} contains no readable part: {next(iter(errors.values()))}")
     parts.sort(key=lambda part: part.rank)
-    files = Files(parts)
     _check_same_run(parts)
     _check_places(parts)
     states = np.full(parts[0].attrs["ranks"], MISSING, np.int8)

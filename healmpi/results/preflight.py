@@ -13,10 +13,12 @@ import numpy as np
 
 from healmpi.results.folder import PartsFolder, refusal, refusing
 from healmpi.results.schema import CYCLE_COLUMNS, PHASES
-from healmpi.results.writer import CHUNK_BYTES, LONGEST_CHUNK_ROWS
 
-RANK_BYTES = 1024 * 1024
-"""Size of a part without its cycles: texts, empty tables, indices."""
+RANK_BYTES = 256 * 1024
+"""Size of a part without its cycles: texts, indices, nearly empty chunks and reserved space."""
+
+MERGED_BYTES = 768 * 1024
+"""The same for the merged file."""
 
 MERGED_SHARE = 0.5
 """Size of the merged file, relative to its parts.
@@ -124,9 +126,7 @@ def estimate_bytes(
     tables = nodes * (cycles * row + (min(1, views) if static else views) * 4 * view_width)
     models = 2 * 4 * nodes * model_size if save_models else 0
     tables += 8 * cycles * classes * ranks
-    # The tables of a part grow by whole chunks, so the last chunk of each may be nearly empty.
-    spare = min(ranks * len(CYCLE_COLUMNS) * CHUNK_BYTES, nodes * row * LONGEST_CHUNK_ROWS)
-    return int(tables * (1 + MERGED_SHARE)) + models + spare + ranks * RANK_BYTES
+    return int(tables * (1 + MERGED_SHARE)) + models + ranks * RANK_BYTES + MERGED_BYTES
 
 
 def node_bytes(kinds: int) -> int:

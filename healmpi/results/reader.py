@@ -9,6 +9,7 @@ have no locks, and a killed writer must not prevent others from reading.
 
 import contextlib
 import errno
+import io
 import os
 import resource
 import shlex
@@ -123,15 +124,43 @@ def closed_on_error(thing: Any) -> Iterator[None]:
         raise
 
 
-def open_unchecked(path: Path, opening: Callable[[Path], h5py.File] | None = None) -> h5py.File:
-    """Open an HDF5 file with any content. Raises ResultsError.
-
-    - opening: opens the file; None: `open_file`
-    """
+def open_unchecked(path: Path) -> h5py.File:
+    """Open an HDF5 file with any content. Raises ResultsError."""
     check_signature(path)
-    try:
+    with _opening(path):
         once(path, "heaps", lambda: integrity.check_heaps(path))
-        return opening(path) if opening else open_file(path, "r")
+        return open_file(path, "r")
+
+
+class _Apart(io.FileIO):
+    """A file object that HDF5 treats as different from all other open files.
+
+    Otherwise HDF5 would reuse what it has cached about the structure, which changes when a run
+    writes more.
+    """
+
+    def __del__(self) -> None:
+        self.close()
+
+
+def open_apart(path: Path, **options: Any) -> h5py.File:
+    """Like `open_unchecked`, but the file system is asked only once to open the file.
+
+    - options: further arguments of h5py.File
+    """
+    with _reaching(path):
+        stream = _Apart(path)
+    with closed_on_error(stream), _opening(path):
+        _check_start(path, stream.read(len(_SIGNATURE)))
+        once(path, "heaps", lambda: integrity.check_heaps_in(stream))
+        return h5py.File(stream, "r", **options)
+
+
+@contextlib.contextmanager
+def _opening(path: Path) -> Iterator[None]:
+    """Context manager: convert the errors of opening a file with HDF5 to ResultsError."""
+    try:
+        yield
     except integrity.FAULTS as error:
         if isinstance(error, OSError) and error.errno in _ACCESS:
             raise unreachable(path, error) from None
@@ -144,7 +173,10 @@ _ACCESS = (errno.EMFILE, errno.ENFILE, errno.EACCES, errno.EPERM)
 
 def check_signature(path: Path) -> None:
     """Raise ResultsError if the file does not begin like an HDF5 file."""
-    start = _start(path)
+    _check_start(path, _start(path))
+
+
+def _check_start(path: Path, start: bytes) -> None:
     if not start:
         raise ResultsError(f"{path} is empty")
     if start != _SIGNATURE:
@@ -157,12 +189,18 @@ def has_signature(path: Path) -> bool:
 
 
 def _start(path: Path) -> bytes:
+    with _reaching(path), path.open("rb") as stream:
+        return stream.read(len(_SIGNATURE))
+
+
+@contextlib.contextmanager
+def _reaching(path: Path) -> Iterator[None]:
+    """Context manager: raise Unreachable if this is no regular file, or for an OSError."""
     try:
         # Opening a pipe or device could block.
         if not stat.S_ISREG(path.stat().st_mode):
             raise Unreachable(f"{path} is not a regular file")
-        with path.open("rb") as stream:
-            return stream.read(len(_SIGNATURE))
+        yield
     except OSError as error:
         raise unreachable(path, error) from None
 

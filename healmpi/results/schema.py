@@ -403,7 +403,8 @@ MEMBERS = Column("members", "i4", ("report", "member"), "node", -1,
     "ids of the members in ascending order; -1: padding, or they are in `long_lists`", "members")  # fmt: skip
 """Parts contain the concatenated lists, since the largest size is known only at the end.
 
-There, the single number -N in place of a long list means that of the report N rows before.
+There, the single number -N in place of a list of two or more means that of the report N rows before.
+Up to schema 1.22, only long lists were replaced.
 """
 
 LONGEST_SHORT_LIST = 1000
@@ -672,7 +673,7 @@ PART_TABLES: dict[str, tuple[Column, ...]] = {
     )
     for group, columns in TABLES.items()
 }  # fmt: skip
-"""Every dataset of a part by group, except `committed` and `flushes`."""
+"""The columns of a part by group. Up to schema 1.22 each was a dataset, now see packing.py."""
 
 PART_COLUMNS = {
     f"{group}/{one.name}": one for group, columns in PART_TABLES.items() for one in columns

@@ -20,7 +20,8 @@ import numpy as np
 
 from ..files.stored_options import hash_of
 from . import integrity
-from .integrity import Wrong
+from .integrity import PlainGroup, Wrong
+from .packing import PackedColumn
 from .schema import COMMITTED, GROUP_OUTCOMES, RANK_STATES, SIMULATED, STEPS, Attributes, Column
 
 
@@ -36,7 +37,7 @@ def check_attributes(
     groups = {"": root}
     for group, kinds in declared.items():
         if group not in groups:
-            if not isinstance(found.get(group), h5py.Group):
+            if not isinstance(found.get(group), h5py.Group | PlainGroup):
                 raise Wrong(f"/{group}", "is missing or not a group")
             groups[group] = integrity.plain_attributes(found.get(group))
         for name, kind in kinds.items():
@@ -72,7 +73,7 @@ def check_tables(
     seen: dict[tuple[str, str], int] = {}
     for path, column in columns.items():
         table, place = found.get(path), f"/{path}"
-        if not isinstance(table, h5py.Dataset | np.ndarray):
+        if not isinstance(table, (PackedColumn, h5py.Dataset, np.ndarray)):
             raise Wrong(place, "is missing")
         if not _has_type(table.dtype, np.dtype(column.dtype)):
             raise Wrong(place, f"contains {table.dtype}, not {np.dtype(column.dtype)}")
@@ -157,7 +158,7 @@ def check_numbers(
     if committed is None:
         _within("groups/size", sizes, 0, found.get("groups/members").shape[1])
         _check_blocks_of_nodes(valid("ranks/first_node"), valid("ranks/node_count"), nodes)
-    elif sizes.sum() != committed["members"]:
+    elif "groups/members" in columns and sizes.sum() != committed["members"]:
         why = f"adds up to {sizes.sum()}, but groups/members has {committed['members']} entries"
         raise Wrong("/groups/size", why)
 

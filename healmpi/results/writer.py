@@ -3,6 +3,7 @@
     static facts, partition | block of cycles | block of cycles | ... | final facts, `finished`
                             ^ flushed         ^ flushed               ^ flushed
 
+Columns are packed into a few tables (packing.py), and attributes into two texts (part_texts.py).
 Datasets are longer than the recorded data, see `Growing`. The dataset `committed` contains the
 number of valid rows and is written after the rows are on disk. All data are part of a chain of
 SHA-256 (part_integrity.py). HDF5's own checksums would reject intact rows after a kill during a
@@ -39,8 +40,8 @@ from healmpi.results.integrity import (
     types_of,
 )
 from healmpi.results.new_group import NewGroup, NewTable
+from healmpi.results.packing import PACKED, PARTITION, Layout, layouts_of, parsed, single_row
 from healmpi.results.part_integrity import (
-    END_ATTRIBUTES,
     END_DIGEST,
     FLUSHES,
     ROW,
@@ -51,18 +52,16 @@ from healmpi.results.part_integrity import (
     heads,
     next_row,
 )
-from healmpi.results.parts import Part, as_written, examine
+from healmpi.results.part_texts import END, START, End, Start
+from healmpi.results.parts import Part, as_written, examine, open_part
 from healmpi.results.reader import open_file
 from healmpi.results.rows import CycleRows, FaultRow, GroupRow
 from healmpi.results.schema import (
     CLASS_HITS,
     COMMITTED,
     CYCLE_COLUMNS,
-    DIGEST_BYTES,
     FAULT_COLUMNS,
     GROUP_COLUMNS,
-    GROWING,
-    LONGEST_SHORT_LIST,
     OF_ALL,
     PART_SCHEMA,
     PHASES,
@@ -77,8 +76,12 @@ from healmpi.results.schema import (
 __all__ = ["CycleRows", "FaultRow", "GroupRow", "PartWriter"]
 
 CHUNK_BYTES = 32 * 1024
-LONGEST_CHUNK_ROWS, LONGEST_CHUNK_BYTES = 1024, 8 * 1024 * 1024
-FLUSHES_CHUNK_ROWS = CHUNK_BYTES // (8 * ROW)
+"""Size of a chunk of cycles or of views, unless a single row is larger."""
+
+SMALL_CHUNK_BYTES = 8 * 1024
+"""The same for the other growing tables, which have few rows in most parts."""
+
+LONGEST_CHUNK_BYTES = 8 * 1024 * 1024
 
 HELD_BYTES = 4 * 1024 * 1024
 """A part with at most so much data is kept in memory too, so that the merge need not read it."""
@@ -102,6 +105,8 @@ The entries are:
 METADATA_BYTES = 512 * 1024
 """Space for HDF5's own structures when a file grows: indices of all tables, object headers."""
 
+PART_METADATA_BYTES = 64 * 1024
+"""The same for a part, which has few tables."""
 
 BLOCK_BYTES = 64 * 1024 * 1024
 """Amount of table data that is held in memory at a time."""
@@ -129,7 +134,7 @@ class InMemory(h5py.File):
     """A file that is made in memory, and then stored at once. HDF5 would write a thousand pieces."""
 
 
-def reserve(file: h5py.File, growth_bytes: int) -> None:
+def reserve(file: h5py.File, growth_bytes: int, metadata_bytes: int = METADATA_BYTES) -> None:
     """Reserve disk space before the file grows.
 
     Raises OSError if the disk is full or a quota or size limit is reached. Without the reservation,
@@ -141,7 +146,7 @@ def reserve(file: h5py.File, growth_bytes: int) -> None:
     size = file.id.get_filesize()
     try:
         os.posix_fallocate(
-            file.id.get_vfd_handle(), size, growth_bytes + growth_bytes // 64 + METADATA_BYTES
+            file.id.get_vfd_handle(), size, growth_bytes + growth_bytes // 64 + metadata_bytes
         )
     except OSError as error:
         raise OSError(error.errno, error.strerror, file.filename) from None
@@ -258,11 +263,14 @@ class Growing:
 
     @classmethod
     def created(
-        cls, file: h5py.File, path: str, dtype: str, row: tuple[int, ...], chunks: tuple[int, ...]
+        cls, file: h5py.File, path: str, dtype: np.dtype, width: int, chunk_bytes: int
     ) -> Growing:
-        shape = (0, *row)
-        table = create_table(file, path, np.dtype(dtype), shape, chunks, grows=True)
-        return cls(table, np.dtype(dtype), shape, chunks)
+        """An empty table with rows of `width` numbers."""
+        size = width * dtype.itemsize
+        # HDF5 and other readers load whole chunks. So a very long row is split.
+        pieces = -(-size // LONGEST_CHUNK_BYTES)
+        shape, chunks = (0, width), (max(1, chunk_bytes // size), -(-width // pieces))
+        return cls(create_table(file, path, dtype, shape, chunks, grows=True), dtype, shape, chunks)
 
     def growth_bytes(self, start: int, rows: int) -> int:
         """Number of bytes by which the file grows if `rows` rows are written at row `start`."""
@@ -271,26 +279,14 @@ class Growing:
             * self._chunk_bytes
         )
 
-    def put(self, start: int, block: np.ndarray) -> np.ndarray:
-        """Write a block of rows, beginning at row `start`.
-
-        Returns the written data in the type of the table. Raises OSError.
-        """
-        # HDF5 would broadcast values to fit another shape, and clamp numbers that are too large.
-        assert block.shape[1:] == self._row, (
-            f"{self.table.name}: rows have the shape {block.shape[1:]} instead of {self._row}"
-        )
-        if self._dtype == np.int32 and block.dtype == np.int64:
-            assert not block.size or abs(block).max() < 2**31, (
-                f"{self.table.name}: {abs(block).max()} does not fit"
-            )
-        block, stop = np.ascontiguousarray(block, self._dtype), start + len(block)
+    def put(self, start: int, block: np.ndarray) -> None:
+        """Write a block of rows in C order, beginning at row `start`. Raises OSError."""
+        stop = start + len(block)
         if stop > self._length:
             self._length = -(-stop // self._chunk) * self._chunk
             self._id.set_extent((self._length, *self._row))
         if len(block):
             write_rows(self.table, start, block)
-        return block
 
 
 # Write a part.
@@ -301,6 +297,8 @@ class PartWriter:
 
     _buffered: list[Cycle]
     _last_cycle: int | None
+    # The first report with each list of members that the last flush has had.
+    _first_reports: dict[tuple[int, ...], int]
     # The blocks of each table by its path; None if they are too large, or the part was reopened.
     _held: dict[str, list[np.ndarray]] | None
 
@@ -352,36 +350,34 @@ class PartWriter:
         self._count, self._flush_every = len(nodes), flush_every
         self._begin(path, "x")
         self._held = {}
-        indices, label_counts, _ = partition or ((), np.zeros(0), None)
-        samples = sum(map(len, indices)) + len(indices) + label_counts.size
+        classes = 0 if partition is None else len(partition[2])
+        lengths = {"node": len(nodes), "phase": len(PHASES), "kind": len(kinds), "slot": view_size}
+        lengths |= {"label": classes, "score": len(scores), "number": len(numbers)}
+        self._layouts = layouts_of(lengths)
+        attrs = {"rank": rank, "ranks": ranks, "first_node": first, "node_count": len(nodes), "total_nodes": total_nodes,
+                 "view_size": view_size, "hub_count": hub_count, "config_hash": config_hash, "run_id": run_id,
+                 "title": title, "scenario": scenario, "kinds": [kind.name for kind in kinds],
+                 "kinds_carrying_models": [kind.name for kind in kinds if kind.carries_model],
+                 "scores": [name for name, _, _ in scores], "score_units": [unit for _, unit, _ in scores],
+                 "scores_to_maximize": [name for name, _, higher in scores if higher],
+                 "numbers": [*numbers]}  # fmt: skip
+        texts = {"json": config_json, "toml": config_toml, "changed": config_changed}
+        columns = {kind: layout.text for kind, layout in self._layouts.items()}
+        tables = {}
+        if partition is not None:
+            layout, tables[PARTITION] = single_row(_partition_columns(partition, len(nodes)))
+            columns[PARTITION] = layout.text
+        start = Start(attrs, texts, dict(provenance), columns).stored()
         try:
-            self._reserve(4 * len(config_json + config_toml) + 8 * samples)
+            self._reserve(SMALL_CHUNK_BYTES + sum(one.size for one in (start, *tables.values())))
         except OSError:
             self._file.close()
             self._path.unlink()
             raise
-        attrs = {"rank": rank, "ranks": ranks, "first_node": first, "node_count": len(nodes), "total_nodes": total_nodes,
-                 "view_size": view_size, "hub_count": hub_count, "config_hash": config_hash, "run_id": run_id,
-                 "title": title, "scenario": scenario, "kinds": text_array([kind.name for kind in kinds]),
-                 "kinds_carrying_models": text_array([kind.name for kind in kinds if kind.carries_model]),
-                 "scores": text_array([name for name, _, _ in scores]), "score_units": text_array([unit for _, unit, _ in scores]),
-                 "scores_to_maximize": text_array([name for name, _, higher in scores if higher]),
-                 "numbers": text_array(numbers)}  # fmt: skip
-        self._root.set({"schema": PART_SCHEMA, "schema_version": SCHEMA_VERSION} | attrs)
-        texts = {"json": config_json, "toml": config_toml, "changed": config_changed}
-        self._root.add_group("config").set(texts)
-        facts = {name: storable(value) for name, value in provenance.items()}
-        self._root.add_group("provenance").set(facts)
-        digests = self._write_partition(partition)
-        classes = 0 if partition is None else len(partition[2])
-        widths = {"node": len(nodes), "phase": len(PHASES), "kind": len(kinds)}
-        widths |= {
-            "slot": view_size,
-            "label": classes,
-            "score": len(scores),
-            "number": len(numbers),
-        }
-        self._create_tables(widths, digests)
+        self._root.set({"schema": PART_SCHEMA, "schema_version": SCHEMA_VERSION})
+        _write_start(self._file, start)
+        self._hold({START: start})
+        self._create_tables({START: digest(start)} | self._store(tables))
         self._file.flush()
 
     @classmethod
@@ -406,10 +402,9 @@ class PartWriter:
         try:
             writer._count, writer._flush_every = len(nodes), flush_every
             writer._open_again(path, done, last_cycle)
-            if config is not None and any(
-                writer._file["config"].attrs.get(name) != text for name, text in config.items()
-            ):
-                writer._configure(config)
+            start = Start.read(writer._file[START])
+            if config is not None and not config.items() <= start.config.items():
+                writer._configure(start._replace(config=start.config | dict(config)))
         except FAULTS as error:
             if hasattr(writer, "_file"):
                 writer._file.close()
@@ -437,11 +432,12 @@ class PartWriter:
                 self.append(rows, groups, faults)
             self.flush()
 
-    def _configure(self, config: Mapping[str, str]) -> None:
-        """Replace the configuration. Raises OSError."""
+    def _configure(self, start: Start) -> None:
+        """Replace the dataset `start` by one with another configuration. Raises OSError."""
+        root = start.root | {"config_hash": hash_of(start.config["json"])}
         with self._copied() as copy, open_file(copy, "r+") as file:
-            file["config"].attrs.update(config)
-            file.attrs["config_hash"] = hash_of(config["json"])
+            del file[START]
+            _write_start(file, start._replace(root=root).stored())
             chain_again(file, self._flushed)
 
     @contextlib.contextmanager
@@ -487,17 +483,31 @@ class PartWriter:
         self._check_place()
         if not cycles:
             return
-        blocks, new_rows = _new_rows(cycles)
-        # Tables without a width do not exist, for example if the run sends no messages.
-        blocks = {name: block for name, block in blocks.items() if name in self._tables}
-        places = {name: self._done[GROWING[name].in_parts] for name in blocks}
+        blocks, counts = _new_rows(cycles, self._members_of(cycles))
+        packed = {
+            PACKED[kind]: _packed(self._layouts[kind], count, blocks)
+            for kind, count in counts.items()
+            if count
+        }
+        places = {path: self._done[kind] for kind, path in PACKED.items()}
         growth = (
-            self._tables[name].growth_bytes(places[name], len(blocks[name])) for name in blocks
+            self._tables[path].growth_bytes(places[path], len(packed[path])) for path in packed
         )
-        self._reserve(CHUNK_BYTES + sum(growth))
-        written = {name: self._tables[name].put(places[name], blocks[name]) for name in blocks}
-        self._commit(written, new_rows)
-        self._hold(written)
+        self._reserve(SMALL_CHUNK_BYTES + sum(growth))
+        for path, rows in packed.items():
+            self._tables[path].put(places[path], rows)
+        self._commit(packed, counts)
+        self._hold(packed)
+
+    def _members_of(self, cycles: Sequence[Cycle]) -> list[int]:
+        """The concatenated lists of members, see schema.MEMBERS."""
+        members: list[int] = []
+        before, self._first_reports = self._first_reports, {}
+        groups = (group for _, of_cycle, _ in cycles for group in of_cycle)
+        for row, group in enumerate(groups, self._done["groups"]):
+            first = self._first_reports.setdefault(group.members, before.get(group.members, row))
+            members += group.members if first == row or group.size < 2 else [first - row]
+        return members
 
     def sync(self) -> None:
         """Wait until all that was flushed is on the disk, or on the file server. Raises OSError."""
@@ -530,15 +540,15 @@ class PartWriter:
         assert len(digests) == self._count, (
             f"there are {len(digests)} digests for {self._count} models"
         )
-        self._reserve(DIGEST_BYTES * self._count + (0 if models is None else 4 * models.size))
-        written = self._store("models/sha256", [one.encode() for one in digests])
+        ending = {"audit": bounded(audit), "audited": int(audited)}
+        ending |= {"survivors_finished": int(survivors_finished)}
+        tables = {END: End(ending, dict(rank_facts), {"sha256": [*digests]}).stored()}
         if models is not None:
-            written |= self._store("models/parameters", models)
-        facts = {name: storable(value) for name, value in rank_facts.items()}
-        root = self._root
-        root.add_group("facts").set(facts)
-        ending = {"audit": reason_array(audit), "audited": int(audited)}
-        root.set(ending | {"survivors_finished": int(survivors_finished)})
+            tables["models/parameters"] = np.ascontiguousarray(models, np.float32)
+        self._reserve(sum(one.nbytes for one in tables.values()))
+        if models is not None:
+            self._file.create_group("models")
+        root, written = self._root, self._store(tables)
         root.set({END_DIGEST: np.bytes_(end_digest(root, self._last_row, written))})
         self._file.flush()
         root.set({"finished": 1})
@@ -561,9 +571,8 @@ class PartWriter:
         """The finished part with its contents in memory; None if it must be read from its file."""
         if self._held is None or "finished" not in self._root.attributes:
             return None
-        groups = {name: self._root.member(name) for name in ("config", "provenance", "facts")}
         tables = {path: np.concatenate(blocks) for path, blocks in self._held.items()}
-        return as_written(self._path, {"": self._root} | groups | tables, self._done)
+        return as_written(self._path, {"": self._root} | tables, self._done)
 
     def _hold(self, blocks: Mapping[str, np.ndarray]) -> None:
         self._held_bytes += sum(block.nbytes for block in blocks.values())
@@ -579,7 +588,7 @@ class PartWriter:
         self._path = path
         self._done = dict.fromkeys(COMMITTED, 0)
         self._last_cycle = None
-        self._buffered = []
+        self._buffered, self._first_reports = [], {}
         self._held, self._held_bytes = None, 0
         # Disable HDF5's chunk cache of 8 MB per table: flushes write only new rows, and nothing is
         # read again.
@@ -610,7 +619,7 @@ class PartWriter:
 
     def _reserve(self, growth_bytes: int) -> None:
         try:
-            reserve(self._file, growth_bytes)
+            reserve(self._file, growth_bytes, PART_METADATA_BYTES)
         except OSError as error:
             text = (
                 f"{error.strerror}; the data written so far are kept, and `healmpi "
@@ -618,55 +627,25 @@ class PartWriter:
             )
             raise OSError(error.errno, text, str(self._path)) from None
 
-    def _write_partition(self, partition: Partition | None) -> dict[str, str]:
-        if partition is None:
-            return {}
-        indices, label_counts, test_counts = partition
-        assert len(indices) == len(label_counts) == self._count
-        return (
-            self._store("partition/node_offsets", np.cumsum([0, *map(len, indices)]))
-            | self._store("partition/sample_indices", np.concatenate(indices) if indices else [])
-            | self._store("partition/label_counts", label_counts)
-            | self._store("partition/test_counts", test_counts)
-        )
+    def _store(self, tables: Mapping[str, np.ndarray]) -> dict[str, str]:
+        """Write datasets that do not grow. Returns their digests by path."""
+        for path, array in tables.items():
+            table = create_table(self._file, path, array.dtype, array.shape)
+            table.id.write(h5s.ALL, h5s.ALL, array, types_of(array.dtype)[1])
+        self._hold(tables)
+        return {path: digest(array) for path, array in tables.items()}
 
-    def _store(self, name: str, values: np.ndarray | Sequence[bytes]) -> dict[str, str]:
-        """Write a dataset. Returns its digest by path."""
-        array = np.asarray(values, column(name).dtype, order="C")
-        self._require_group(name)
-        table = create_table(self._file, name, array.dtype, array.shape)
-        table.id.write(h5s.ALL, h5s.ALL, array, types_of(array.dtype)[1])
-        self._hold({name: array})
-        return {name: digest(array)}
-
-    def _require_group(self, path: str) -> None:
-        """Create the group of a table, unless it is there."""
-        name = path.partition("/")[0]
-        if name not in self._root.names:
-            self._root.add_group(name)
-
-    def _create_tables(self, widths: Mapping[str, int], digests: Mapping[str, str]) -> None:
+    def _create_tables(self, digests: Mapping[str, str]) -> None:
         """Create the growing tables.
 
-        - digests: digests of the partition's datasets, by path
+        - digests: those of the datasets that are there, by path
         """
         tables = {}
-        for name, one in GROWING.items():
-            row = tuple(widths[dim] for dim in one.dims[1:])
-            if 0 in row:
-                continue
-            size = max(1, math.prod(row) * np.dtype(one.dtype).itemsize)
-            rows = max(1, min(LONGEST_CHUNK_ROWS, CHUNK_BYTES // size))
-            # HDF5 and other readers load whole chunks. So a very long row is split along its first
-            # axis.
-            pieces = -(-size // LONGEST_CHUNK_BYTES)
-            chunk = (
-                rows,
-                *(-(-length // pieces) if axis == 0 else length for axis, length in enumerate(row)),
-            )
-            self._require_group(name)
-            tables[name] = Growing.created(self._file, name, one.dtype, row, chunk)
-        flushes = Growing.created(self._file, FLUSHES, "<i8", (ROW,), (FLUSHES_CHUNK_ROWS, ROW))
+        for kind, path in PACKED.items():
+            size = CHUNK_BYTES if kind in ("cycles", "views") else SMALL_CHUNK_BYTES
+            width = self._layouts[kind].width
+            tables[path] = Growing.created(self._file, path, np.dtype(np.uint8), width, size)
+        flushes = Growing.created(self._file, FLUSHES, np.dtype("<i8"), ROW, SMALL_CHUNK_BYTES)
         empty = {name: table.no_rows for name, table in tables.items()}
         self._file["committed"] = self._last_row = first_row(self._root, digests, empty)
         self._hold(empty)
@@ -684,6 +663,8 @@ class PartWriter:
 
         Raises KeyError if there is no such flush.
         """
+        columns = Start.read(self._file[START]).columns
+        self._layouts = {kind: parsed(columns[kind]) for kind in COMMITTED}
         tables = {name: Growing.opened(table) for name, table in growing(self._file).items()}
         self._keep_tables_open(tables, Growing.opened(self._file[FLUSHES]))
         rows, counts = self._file[FLUSHES][:], [self._done[name] for name in COMMITTED]
@@ -693,10 +674,10 @@ class PartWriter:
         self._flushed, self._last_row = int(numbers[0]), rows[numbers[0]]
         # A run that was killed after finishing but before merging has left its final data. Delete
         # them; `finish` writes them again.
-        for name in ("models", "facts"):
+        for name in ("models", END):
             if name in self._file:
                 del self._file[name]
-        for name in ("finished", END_DIGEST, *END_ATTRIBUTES):
+        for name in ("finished", END_DIGEST):
             if name in self._file.attrs:
                 del self._file.attrs[name]
         self._write_committed()
@@ -706,8 +687,8 @@ class PartWriter:
 
     # Mark written rows as valid.
 
-    def _commit(self, blocks: Mapping[str, np.ndarray], new_rows: Sequence[int]) -> None:
-        for name, count in zip(COMMITTED, new_rows, strict=True):
+    def _commit(self, blocks: Mapping[str, np.ndarray], new_rows: Mapping[str, int]) -> None:
+        for name, count in new_rows.items():
             self._done[name] += count
         counts = [self._done[name] for name in COMMITTED]
 
@@ -728,16 +709,35 @@ class PartWriter:
         self._file.flush()
 
 
+def _partition_columns(partition: Partition, nodes: int) -> dict[str, np.ndarray]:
+    indices, label_counts, test_counts = partition
+    assert len(indices) == len(label_counts) == nodes
+    columns = {
+        "partition/node_offsets": np.cumsum([0, *map(len, indices)]),
+        "partition/sample_indices": np.concatenate(indices) if indices else [],
+        "partition/label_counts": label_counts,
+        "partition/test_counts": test_counts,
+    }
+    return {path: np.asarray(values, column(path).dtype) for path, values in columns.items()}
+
+
+def _write_start(file: h5py.File, start: np.ndarray) -> None:
+    """It is compressed: most of it is the configuration, with its comments."""
+    chunk = (min(start.size, LONGEST_CHUNK_BYTES),)
+    create_table(file, START, start.dtype, start.shape, chunk, filters=COMPRESSED)[:] = start
+
+
 # Collect the new rows of each table.
 
 
-def _new_rows(cycles: Sequence[Cycle]) -> tuple[dict[str, np.ndarray], tuple[int, ...]]:
-    """The block of each table, and the number of rows of each kind in COMMITTED."""
+def _new_rows(
+    cycles: Sequence[Cycle], members: Sequence[int]
+) -> tuple[dict[str, np.ndarray], dict[str, int]]:
+    """The block of each column, and the number of rows of each kind in COMMITTED."""
     rows = [row for row, _, _ in cycles]
     groups = [group for _, of_cycle, _ in cycles for group in of_cycle]
     faults = [fault for _, _, of_cycle in cycles for fault in of_cycle]
     views = {row.cycle: row.views for row in rows if row.views is not None}
-    members = _members_of(groups)
 
     names = ("cycle", *OF_ALL, *(one.name for one in CYCLE_COLUMNS), CLASS_HITS.name)
     blocks = {f"cycles/{name}": np.stack([row.column(name) for row in rows]) for name in names}
@@ -749,18 +749,20 @@ def _new_rows(cycles: Sequence[Cycle]) -> tuple[dict[str, np.ndarray], tuple[int
         blocks["groups/members"] = np.array(members, np.int32)
     if faults:
         blocks |= _column_blocks("faults", FAULT_COLUMNS, faults)
-    return blocks, (len(rows), len(views), len(groups), len(members), len(faults))
+    counts = map(len, (rows, views, groups, members, faults))
+    return blocks, dict(zip(COMMITTED, counts, strict=True))
 
 
-def _members_of(groups: Sequence[GroupRow]) -> list[int]:
-    """The concatenated lists of members, see schema.MEMBERS."""
-    members: list[int] = []
-    first_rows: dict[tuple[int, ...], int] = {}
-    for row, group in enumerate(groups):
-        is_long = group.size > LONGEST_SHORT_LIST
-        first = first_rows.setdefault(group.members, row) if is_long else row
-        members += group.members if first == row else [first - row]
-    return members
+def _packed(layout: Layout, count: int, blocks: Mapping[str, np.ndarray]) -> np.ndarray:
+    # numpy would broadcast values to fit another shape, and cut numbers that are too large.
+    for path, field in layout.fields.items():
+        block = blocks[path]
+        assert block.shape[1:] == field.shape, (
+            f"/{path}: rows have the shape {block.shape[1:]} instead of {field.shape}"
+        )
+        if field.dtype == np.int32 and block.dtype == np.int64:
+            assert abs(block).max() < 2**31, f"/{path}: {abs(block).max()} does not fit"
+    return layout.pack(count, blocks)
 
 
 def _column_blocks(
@@ -794,8 +796,8 @@ class DeadPart:
             shutil.copyfile(path, copy)
         part = examine(path)
         self._path, self._nodes = path, part.hosted
-        with open_file(path, "r") as file:
-            first = 1 - json.loads(file["config"].attrs["json"])["run"]["warmup_cycles"]
+        with open_part(path) as file:
+            first = 1 - json.loads(file.config["json"])["run"]["warmup_cycles"]
             wanted = min(part.committed["cycles"], max(0, last_cycle - first + 1))
             counts = file[FLUSHES][:, : len(COMMITTED)].tolist()
             self.rows = dict(
