@@ -40,6 +40,7 @@ from support.analysis.analysis_sample import (
 )
 from support.launch import finish, start
 from support.results.digests import unseal
+from support.results.stored_parts import add_to, set_text
 
 from healmpi.results.integrity import seal
 
@@ -584,8 +585,7 @@ def test_a_part_with_digests_is_used_up_to_the_damaged_flush(chained):
     assert whole.rank_table["state"].tolist() == ["finished"] * 2 and whole.facts.reasons == (
         "parts of 2 of 2 ranks, 2 finished; not merged, so there is no verdict",
     )
-    with h5py.File(chained / "rank-00001.h5", "a") as file:
-        file["cycles/bytes_out"][5, 1, 0] ^= 1
+    add_to(chained / "rank-00001.h5", "cycles/bytes_out", (5, 1, 0))
     cut = read_record(chained)
     assert cut.cycles.tolist() == [1, 2, 3, 4] and cut.series.equals(whole.series.iloc[:4])
     assert cut.rank_table["state"].tolist() == ["finished", "unfinished"]
@@ -598,8 +598,7 @@ def test_a_part_with_digests_is_used_up_to_the_damaged_flush(chained):
 
 
 def test_a_part_with_a_damaged_header_is_unreadable(chained):
-    with h5py.File(chained / "rank-00000.h5", "a") as file:
-        file["provenance"].attrs["healmpi"] = "1"
+    set_text(chained / "rank-00000.h5", "start", "provenance", healmpi="1")
     record = read_record(chained)
     assert record.rank_table["state"].tolist() == ["unreadable", "finished"]
     assert any("fails the SHA-256 check of the data" in reason for reason in record.facts.reasons)
@@ -608,8 +607,7 @@ def test_a_part_with_a_damaged_header_is_unreadable(chained):
 def test_a_part_with_a_damaged_end_counts_as_unfinished_and_its_facts_are_ignored(
     chained,
 ):
-    with h5py.File(chained / "rank-00000.h5", "a") as file:
-        file["facts"].attrs["wall_s"] = 9.0
+    set_text(chained / "rank-00000.h5", "end", "facts", wall_s=9.0)
     record = read_record(chained)
     assert (
         record.rank_table["state"].tolist() == ["unfinished", "finished"]

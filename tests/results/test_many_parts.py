@@ -1,18 +1,28 @@
-"""Many parts are merged with few open files, and each is opened a fixed number of times."""
+"""Many parts are merged with few open files, and each is small and is opened once."""
 
 from __future__ import annotations
 
 import os
 import resource
-from collections import Counter
 
 import h5py
 import numpy as np
 import pytest
-from support.results.results_sample import random_run, write_run
+from support.results.opens import Opens
+from support.results.results_sample import (
+    config,
+    finish,
+    group_row,
+    make_rows,
+    open_writer,
+    random_run,
+    write_run,
+)
+from support.results.stored_parts import spread
 
-from healmpi.results import blocks, merge, merged_file, parts, writer
+from healmpi.results import merge, merged_file, packing, part_copies, parts, writer
 from healmpi.results.folder import PartsFolder
+from healmpi.results.integrity import objects
 from healmpi.runs.output_path.owner import OutputPath
 
 
@@ -37,26 +47,66 @@ def test_fifty_parts_are_merged_with_forty_open_files(tmp_path, few_files):
     assert os.listdir(tmp_path) == ["x.h5"]
 
 
-def test_more_blocks_open_no_part_more_often_and_give_the_same_file(tmp_path, monkeypatch):
-    out = write_run(tmp_path / "x.h5", random_run(tmp_path, counts=(2, 1, 2, 1, 2), cycles=23))
-    PartsFolder(out).part(1).unlink()
-    opened, open_part = Counter(), parts.open_part
-    monkeypatch.setattr(parts, "open_part", lambda path: opened.update([path]) or open_part(path))
+@pytest.mark.parametrize("released", [False, True], ids=["packed", "as released"])
+def test_each_part_is_opened_once_and_gives_the_same_file(tmp_path, monkeypatch, released):
+    rows = random_run(tmp_path, counts=(2, 1, 2, 1, 2), cycles=23)
+    groups = [group_row(cycle, cycle, (0, 1 + cycle // 9)) for cycle in range(1, 24)]
+    folder = PartsFolder(write_run(tmp_path / "x.h5", rows, groups))
+    folder.part(1).unlink()
+    for part in folder.parts() if released else ():
+        spread(part)
+
+    def merged() -> tuple[dict[str, str], set[int]]:
+        opens = Opens(folder.path)
+        merge.merge(folder.out, remove_parts=False, force=True)
+        counts = opens.until_locked()
+        with h5py.File(folder.out) as file:
+            found = dict(objects(file))
+            del found["/"]
+            digests = {path: one.attrs.get("sha256") for path, one in found.items()}
+            alive = file["cycles/alive"][:].all(axis=0)
+            assert alive.tolist() == [True, True, False, *[True] * 5]
+            np.testing.assert_array_equal(file["cycles/seconds"][22, 6:], rows[4][22].seconds)
+            assert file["groups/members"][:].tolist() == [[*one.members] for one in groups]
+        figures = {path for path in digests if path.startswith("/summary/")}  # sums of blocks
+        tables = {path: digests[path] for path in digests.keys() - figures}
+        return tables, {counts[part.name] for part in folder.parts()}
+
+    whole, opens = merged()
+    assert opens == {1}, "few parts stay open"
     monkeypatch.setattr(parts, "MOST_OPEN", 2)
-
-    def merged(block_bytes: int) -> tuple[bytes, int]:
-        opened.clear()
-        for module in (writer, merged_file):
-            monkeypatch.setattr(module, "BLOCK_BYTES", block_bytes)
-        return merge.merge(out, remove_parts=False, force=True).read_bytes(), max(opened.values())
-
-    _, in_one_block = merged(2**26)
-    copied, in_many = merged(6000)
-    assert in_many == in_one_block
-    monkeypatch.setattr(blocks, "SPARE", 2**60)  # the disk has no room for a copy
-    direct, without_copy = merged(6000)
-    assert direct == copied and without_copy > in_many + 5
+    assert merged() == (whole, {1}), "many parts are copied"
+    for module, size in ((writer, 12_000), (merged_file, 12_000), (packing, 1500)):
+        monkeypatch.setattr(module, "BLOCK_BYTES", size)
+    assert merged() == (whole, {1}), "also for many blocks"
+    monkeypatch.setattr(part_copies, "SPARE", 2**60)
+    tables, opens = merged()
+    assert tables == whole and max(opens) > 5, "without room for a copy they are opened again"
     assert sorted(os.listdir(tmp_path)) == ["x.h5", "x.h5.parts"]
+
+
+@pytest.mark.parametrize("ranks", [8000, 10_000], ids=["1000 hubs", "1250 hubs"])
+def test_the_part_of_a_hub_in_a_large_job_has_at_most_200_kb(tmp_path, ranks):
+    """It has the cycles, hubs and views of class C, and the nodes went to the ranks in turn."""
+    nodes, settings, rng = 2 * ranks, config(63, 2 * ranks, 3), np.random.default_rng(0)
+    placement = " ".join(str(node % ranks) for node in range(nodes))
+    hubs = [sorted(rng.choice(nodes, ranks // 8, replace=False).tolist()) for _ in range(2)]
+    facts = {"provenance": {"rank_of_nodes": placement}, "partition": None}
+    facts |= {"view_size": nodes - 1, "hub_count": ranks // 8, "config_toml": settings.to_toml()}
+    written = open_writer(tmp_path / "x.h5", 0, ranks, [0, ranks], nodes, settings, 5, **facts)
+    for cycle in range(-2, 64):
+        reports = [group_row(cycle, cycle, hubs[cycle > 60])] if cycle > 0 else []
+        written.append(make_rows(rng, cycle, 2, views=False), reports, [])
+    finish(written, 2)
+    path = PartsFolder(tmp_path / "x.h5").part(0)
+    assert path.stat().st_size <= 200_000
+    part = parts.examine(path)
+    with parts.open_part(path) as file:
+        assert file["provenance"].attrs["rank_of_nodes"] == placement
+        lists = [one.tolist() for one in file.members(part.committed)]
+    assert lists == [hubs[0]] * 60 + [hubs[1]] * 3 and part.hosted == [0, ranks]
+    with h5py.File(path) as stored:
+        assert stored["start"].size < len(settings.to_toml()) + 20_000, "no list of the ranks"
 
 
 def test_a_look_at_the_output_path_examines_only_the_first_part(tmp_path):

@@ -31,6 +31,7 @@ from support.launch import (
     wait_until,
 )
 from support.results.digests import fixed_length
+from support.results.stored_parts import add_to, columns, seal, set_text, spread, texts
 from support.runs import drawn
 
 from healmpi import messages
@@ -42,17 +43,18 @@ from healmpi.job.ranks import Ranks, Refused
 from healmpi.results import info, merge
 from healmpi.results import writer as writer_module
 from healmpi.results.folder import PartsFolder
-from healmpi.results.integrity import Damage, digest
-from healmpi.results.part_integrity import (
-    END_DIGEST,
-    end_digest,
-    first_row,
-    growing,
-    heads,
-    next_row,
+from healmpi.results.integrity import Damage
+from healmpi.results.part_integrity import END_DIGEST
+from healmpi.results.parts import check_part, examine, read_parts
+from healmpi.results.schema import (
+    COMMITTED,
+    GROWING,
+    PART_COLUMNS,
+    PHASES,
+    ROBUST,
+    SIMULATED,
+    ResultsError,
 )
-from healmpi.results.parts import check_part, read_parts
-from healmpi.results.schema import COMMITTED, GROWING, PHASES, ROBUST, SIMULATED, ResultsError
 from healmpi.results.writer import CycleRows, FaultRow, GroupRow, PartWriter
 from healmpi.runs import run_one
 from healmpi.runs.options import Options
@@ -143,7 +145,7 @@ def good(tmp_path_factory) -> Path:
     out = tmp_path_factory.mktemp("good") / "out.h5"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(writer_module, "CHUNK_BYTES", 256)
-        patch.setattr(writer_module, "FLUSHES_CHUNK_ROWS", 4)
+        patch.setattr(writer_module, "SMALL_CHUNK_BYTES", 256)
         for rank in (0, 1):
             write_part(out, rank)
     return merge.merge(out, remove_parts=False)
@@ -157,6 +159,17 @@ def copied(good: Path, folder: Path) -> tuple[Path, Path]:
     shutil.rmtree(PartsFolder(out).path, ignore_errors=True)
     shutil.copytree(PartsFolder(good).path, PartsFolder(out).path)
     return out, PartsFolder(out).part(1)
+
+
+def copied_as_released(good: Path, folder: Path) -> tuple[Path, Path]:
+    """Like `copied`, with a dataset for each column."""
+    out, part = copied(good, folder)
+    for one in PartsFolder(out).parts():
+        spread(one)
+    return out, part
+
+
+BOTH_FORMS = pytest.mark.parametrize("copy", [copied, copied_as_released])
 
 
 def merged(out: Path) -> list[str]:
@@ -194,19 +207,16 @@ def contents(part: Path) -> dict[str, object]:
     """Return everything that merging uses of a complete part, read with h5py alone."""
     found: dict[str, object] = {}
     with h5py.File(part) as file:
-        counts = file["committed"][:5].tolist()
-        for name, column in GROWING.items():
-            if name not in file:  # `scores`, since classification has none
-                continue
-            found[name] = fixed_length(file[name])[
-                : counts[COMMITTED.index(column.in_parts)]
-            ].tobytes()
-        for group in ("partition", "models"):
-            found |= {
-                f"{group}/{name}": fixed_length(table).tobytes()
-                for name, table in file[group].items()
-            }
-        for place in ("/", "config", "provenance", "facts"):
+        counts = dict(zip(COMMITTED, file["committed"][:5].tolist(), strict=True))
+        if "start" in file:
+            found |= {name: texts(file, name) for name in ("start", "end")}
+            tables, places = columns(file), ["/"]
+        else:
+            tables = {name: file[name][:] for name in PART_COLUMNS if name in file}
+            places = ["/", "config", "provenance", "facts"]
+        for name, values in tables.items():
+            found[name] = values[: counts.get(PART_COLUMNS[name].in_parts)].tobytes()
+        for place in places:
             found |= {
                 f"{place} {name}": np.array(value).tolist()
                 for name, value in file[place].attrs.items()
@@ -253,7 +263,7 @@ def resident_mb() -> float:
 
 
 def test_the_memory_of_a_writer_does_not_grow_with_its_part(tmp_path, monkeypatch):
-    """The part has 40 tables of up to 4 MB, which HDF5's cache would all keep."""
+    """The part has more than 50 MB, of which nothing is kept."""
     monkeypatch.setattr(sys.modules[__name__], "COUNT", 2000)
     writer = open_part(tmp_path / "out.h5", 0, samples=[np.arange(1)] * 2000)
     made = rows(0, 1)
@@ -320,7 +330,7 @@ def test_parts_can_be_verified_while_a_run_writes_them(
             )
         # After an old chunk is overwritten, the part can no longer be verified beyond it.
         with h5py.File(folder.part(0), locking=False) as file:
-            place = file["cycles/alive"].id.get_chunk_info(0).byte_offset
+            place = file["rows_of_cycles"].id.get_chunk_info(0).byte_offset
         with folder.part(0).open("r+b") as stream:
             stream.seek(place)
             stream.write(b"\7")
@@ -367,7 +377,7 @@ def as_schema_1_1(part: Path) -> None:
         *SIMULATED,
         *ROBUST,
     )
-    with h5py.File(part, "a") as file:
+    with h5py.File(spread(part), "a") as file:
         for name in ("kinds", "kinds_carrying_models", "title", "scenario", END_DIGEST):
             del file.attrs[name]
         file.attrs["schema_version"] = "1.1"
@@ -487,6 +497,36 @@ def test_parts_of_a_killed_run_are_kept_since_it_can_be_resumed(tmp_path):
 
 
 def test_the_chain_of_digests_is_computed_as_documented(tmp_path):
+    def of_dataset(name: str) -> str:
+        table = file[name][()]
+        head = f"{table.dtype.str} {'x'.join(map(str, table.shape))}\n"
+        return f"dataset {name} {hashlib.sha256(head.encode() + table.tobytes()).hexdigest()}\n"
+
+    with h5py.File(write_part(tmp_path / "out.h5", 1)) as file:
+        tables = [f"rows_of_{kind}" for kind in ("cycles", "views", "groups", "members", "faults")]
+        heads = [f"table {name} |u1 {file[name].shape[1]}" for name in tables]
+        text = 'attribute / schema "healmpi-results-part"\n'
+        text += f'attribute / schema_version "{file.attrs["schema_version"]}"\n'
+        text += of_dataset("start") + of_dataset("partition") + "".join(f"{one}\n" for one in heads)
+        # Only the first report has its two members; the others refer to it.
+        counts = [[0] * 5, *([count, count, count, count + 1, count] for count in (2, 4, 6, 7))]
+        found = [hashlib.sha256(text.encode()).digest()]
+        for before, after in itertools.pairwise(counts):
+            one = hashlib.sha256(found[-1])
+            for name, head, first, stop in zip(tables, heads, before, after, strict=True):
+                one.update(f"{head} {first} {stop}\n".encode() + file[name][first:stop].tobytes())
+            found.append(one.digest())
+        expected = [
+            np.array(count, "<i8").tobytes() + one for count, one in zip(counts, found, strict=True)
+        ]
+        assert [row.tobytes() for row in file["flushes"][:5]] == expected
+        assert file["committed"][:].tobytes() == expected[-1]
+        assert columns(file)["groups/members"][:8].tolist() == [2, 3, -1, -2, -3, -4, -5, -6]
+        text = f"flush {expected[-1].hex()}\n" + of_dataset("end") + of_dataset("models/parameters")
+        assert file.attrs["end_sha256"] == hashlib.sha256(text.encode()).hexdigest().encode()
+
+
+def test_the_chain_of_a_released_part_is_computed_as_documented(tmp_path):
     def attributes(where: str, attrs: h5py.AttributeManager, names: list[str]) -> str:
         return "".join(f"attribute {where} {name} {value(attrs[name])}\n" for name in names)
 
@@ -536,7 +576,7 @@ def test_the_chain_of_digests_is_computed_as_documented(tmp_path):
     ]
     order += [(f"groups/{name}", 3 if name == "members" else 2) for name in group_tables]
     order += [(f"faults/{name}", 4) for name in ("cycle", "tick", "node", "kind", "detail")]
-    with h5py.File(write_part(tmp_path / "out.h5", 1)) as file:
+    with h5py.File(spread(write_part(tmp_path / "out.h5", 1))) as file:
         late = ["audit", "audited", "survivors_finished"]
         text = attributes(
             "/", file.attrs, sorted({*file.attrs} - {*late, "finished", "end_sha256"})
@@ -593,33 +633,6 @@ def test_verify_reports_how_many_cycles_a_part_has(tmp_path):
 
 
 # Single errors.
-
-
-def seal(path: Path) -> None:
-    """Compute valid digests for the changed content."""
-    with h5py.File(path, "r+") as file:
-        tables, flushes = growing(file), file["flushes"]
-        row = first_row(
-            file,
-            {
-                f"partition/{name}": digest(table)
-                for name, table in file.get("partition", {}).items()
-            },
-            tables,
-        )
-        counts = [one for one in flushes[:, : len(COMMITTED)].tolist() if any(one)]
-        flushes[0] = row
-        for number, one in enumerate(counts, 1):
-            row = next_row(
-                row, one, heads(tables), lambda name, start, stop: [tables[name][start:stop]]
-            )
-            flushes[number] = row
-        file["committed"][...] = row
-        file.attrs[END_DIGEST] = np.bytes_(
-            end_digest(
-                file, row, {f"models/{name}": digest(one) for name, one in file["models"].items()}
-            )
-        )
 
 
 def of_an_earlier_version(file: h5py.File) -> None:
@@ -729,7 +742,7 @@ def test_implausible_values_are_reported_and_the_other_rank_is_used(good, tmp_pa
     change, expected = WRONG[what]
     for sealed in (True, False):
         _, part = copied(good, tmp_path)
-        with h5py.File(part, "r+") as file:
+        with h5py.File(spread(part), "r+") as file:
             if not sealed:
                 of_an_earlier_version(file)
             change(file)
@@ -739,6 +752,53 @@ def test_implausible_values_are_reported_and_the_other_rank_is_used(good, tmp_pa
         assert [one.rank for one in parts if one.damage is None] == [0]
         found = [*errors.values(), *(one.damage for one in parts if one.damage)]
         assert [str(error) for error in found] == [str(caught.value)]
+
+
+def in_file(change: Callable[[h5py.File], None]) -> Callable[[Path], None]:
+    def in_part(part: Path) -> None:
+        with h5py.File(part, "r+") as file:
+            change(file)
+
+    return in_part
+
+
+def in_start(group: str, **values) -> Callable[[Path], None]:
+    return lambda part: set_text(part, "start", group, **values)
+
+
+WRONG_WHEN_PACKED = {
+    "another title": (in_start("root", title="a star"), "fails the SHA-256 check of the data written at the start"),
+    "another sample": (lambda part: add_to(part, "partition/sample_indices", 0), "fails the SHA-256 check of the data"),
+    "ranks as text": (in_start("root", ranks="2"), "'ranks' cannot be '2'"),
+    "fewer nodes": (in_start("root", node_count=1), "a length of 2 along node, not 1"),
+    "another configuration": (in_start("config", json="{}"), "'json' has the hash"),
+    "a column of objects": (in_start("columns", members="groups/members |O8 scalar"), "does not describe a column"),
+    "a column of another width": (in_start("columns", members="groups/members <i8 scalar"), "rows_of_members does not have rows of 8"),
+    "a column of another kind": (in_start("columns", members="groups/members <f4 scalar"), "groups/members contains float32"),
+    "another column": (in_start("columns", members="groups/guests <i4 scalar"), "groups/members is missing"),
+    "no start": (in_file(without("start")), "cannot be read"),
+    "a start that is no JSON": (in_file(instead("start", data=np.arange(9, dtype="u1"))), "cannot be read"),
+    "no faults": (in_file(without("rows_of_faults")), "rows_of_faults is missing"),
+    "no partition": (in_file(without("partition")), "partition is missing"),
+    "no end": (in_file(without("end")), "written at the end .*; good to cycle 7"),
+    "other facts": (lambda part: set_text(part, "end", "facts", pid=8), "written at the end .*; good to cycle 7"),
+    "another loss": (lambda part: add_to(part, "cycles/loss", (4, 1)), "from cycle 5 onward .*; good to cycle 4"),
+    "another member": (lambda part: add_to(part, "groups/members", 4), "from cycle 3 onward .*; good to cycle 2"),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("what", WRONG_WHEN_PACKED)
+def test_changes_of_packed_columns_and_of_texts_are_reported(good, tmp_path, what):
+    change, expected = WRONG_WHEN_PACKED[what]
+    out, part = copied(good, tmp_path)
+    change(part)
+    with pytest.raises(Damage, match=expected) as caught:
+        check_part(part)
+    assert merged(out) == [str(caught.value)]
+
+
+def test_repeated_lists_of_members_are_read_without_checking_digests(tmp_path):
+    assert examine(write_part(tmp_path / "out.h5", 0), verify=False).finished
 
 
 @pytest.mark.parametrize("counts", [(2**62, 0, 0, 0, 0), (2, 2, 2, 4, 2), (0, 0, 0, 0, 0)])
@@ -772,14 +832,18 @@ def changed(content: bytes, rng: random.Random) -> bytes:
     return content[:other]
 
 
-def test_after_any_flipped_bit_no_wrong_number_is_used(good, tmp_path):
-    out, part = copied(good, tmp_path)
+@BOTH_FORMS
+def test_after_any_flipped_bit_no_wrong_number_is_used(good, tmp_path, copy):
+    out, part = copy(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(11)
     found: Counter[str] = Counter()
     # Few random bits hit data, so two are aimed. tests/support/results/damage.py tries many more bits.
     with h5py.File(part) as file:
-        in_a_cycle = file["cycles/loss"].id.get_chunk_info(0).byte_offset
-        in_the_start = file["partition/label_counts"].id.get_offset()
+        in_a_cycle = file.get("cycles/loss", file.get("rows_of_cycles"))
+        in_a_cycle = in_a_cycle.id.get_chunk_info(0).byte_offset
+        in_the_start = file[
+            "partition" if "start" in file else "partition/label_counts"
+        ].id.get_offset()
     for place in [in_a_cycle, in_the_start, *rng.sample(range(len(content)), 20)]:
         part.write_bytes(
             content[:place] + bytes([content[place] ^ 1 << rng.randrange(8)]) + content[place + 1 :]
@@ -789,8 +853,9 @@ def test_after_any_flipped_bit_no_wrong_number_is_used(good, tmp_path):
     assert found["cut"] and found["unreadable"], found
 
 
-def test_after_any_damaged_block_no_wrong_number_is_used(good, tmp_path):
-    out, part = copied(good, tmp_path)
+@BOTH_FORMS
+def test_after_any_damaged_block_no_wrong_number_is_used(good, tmp_path, copy):
+    out, part = copy(good, tmp_path)
     content, expected, rng = part.read_bytes(), contents(part), random.Random(12)
     found: Counter[str] = Counter()
     for _ in range(6):  # tests/support/results/damage.py tries more
@@ -837,7 +902,7 @@ def three_ranks(tmp_path_factory) -> Path:
 def test_a_part_with_a_text_that_is_not_utf8_is_left_out(three_ranks, tmp_path, place, name):
     out, _ = copied(three_ranks, tmp_path)
     part = PartsFolder(out).part(2)
-    with h5py.File(part, "r+") as file:
+    with h5py.File(spread(part), "r+") as file:
         recoded(file[place], name)
     (note,) = merged(out)
     assert "is not UTF-8" in note and str(part) in note
@@ -863,7 +928,7 @@ def test_parts_from_before_and_after_a_conversion_are_not_mixed(
     """A resumed run keeps its id, but can have other data, another version or placement."""
     out, _ = copied(three_ranks, tmp_path)
     part = PartsFolder(out).part(2)
-    with h5py.File(part, "r+") as file:
+    with h5py.File(spread(part), "r+") as file:
         change(file)
     if change is not of_an_earlier_version:
         seal(part)
@@ -874,7 +939,7 @@ def test_parts_from_before_and_after_a_conversion_are_not_mixed(
 
 def test_a_part_without_digests_may_have_a_title_that_is_not_utf8(tmp_path):
     part = write_part(tmp_path / "out.h5", 0)
-    with h5py.File(part, "r+") as file:
+    with h5py.File(spread(part), "r+") as file:
         of_an_earlier_version(file)
         recoded(file, "title")
     assert merged(tmp_path / "out.h5") == []
@@ -905,7 +970,7 @@ def test_links_pipes_and_folders_in_place_of_a_part_are_not_read(good, tmp_path,
 
 
 def test_an_incomplete_part_of_another_version_is_damaged(good, tmp_path):
-    _, part = copied(good, tmp_path)
+    _, part = copied_as_released(good, tmp_path)
     for spoil in (
         lambda file: file.attrs.pop("run_id"),
         lambda file: file.attrs.pop("config_hash"),
@@ -925,8 +990,8 @@ def test_a_flush_that_is_not_committed_is_ignored(tmp_path):
     with h5py.File(part, "r+") as file:
         file["committed"][...] = file["flushes"][2]  # as if killed between the two writes
     assert check_part(part) == "good to cycle 4, unfinished"
+    add_to(part, "cycles/loss", 5)  # after the committed cycles
     with h5py.File(part, "r+") as file:
-        file["cycles/loss"][5] = 7  # after the committed cycles
         file["flushes"][3, 6] += 1
     assert check_part(part) == "good to cycle 4, unfinished"
     with h5py.File(part, "r+") as file:
@@ -1040,7 +1105,7 @@ for cycle in range(1, 100_000):
         assert said and int(said[1]) % FLUSH_EVERY == 0, said
         with h5py.File(PartsFolder(out).part(0)) as file:
             assert (
-                file["cycles/loss"][int(said[1]) - 1].tobytes()
+                columns(file)["cycles/loss"][int(said[1]) - 1].tobytes()
                 == rows(0, int(said[1])).loss.tobytes()
             )
 
@@ -1048,8 +1113,7 @@ for cycle in range(1, 100_000):
 def test_the_few_parts_that_are_left_of_a_large_run_are_merged(good, tmp_path):
     out, _ = copied(good, tmp_path)
     for path in PartsFolder(out).parts():
-        with h5py.File(path, "r+") as file:
-            file.attrs.update(total_nodes=1000, ranks=900)
+        set_text(path, "start", "root", total_nodes=1000, ranks=900)
         seal(path)
     before = time.process_time()
     assert merged(out) == []
@@ -1086,11 +1150,6 @@ def stopped_at(out: Path, cycle: int, config: Config | None = None) -> None:
     with pytest.raises(stop_conditions.Stopped):
         execute(out, watch, config, limits=stop_conditions.Limits(files=(stop,)))
     stop.unlink()
-
-
-def flip(path: Path, name: str, where: tuple) -> None:
-    with h5py.File(path, "r+") as file:
-        file[name][where] += 1
 
 
 def remove(path: Path) -> None:
@@ -1155,7 +1214,7 @@ def test_a_part_damaged_before_merging_makes_the_run_invalid(tmp_path, monkeypat
     out, real = tmp_path / "out.h5", merge.merge
 
     def damaging(path: Path, **how) -> Path:
-        flip(PartsFolder(path).part(0), "cycles/bytes_out", (3, 0, 0))
+        add_to(PartsFolder(path).part(0), "cycles/bytes_out", (3, 0, 0))
         return real(path, **how)
 
     monkeypatch.setattr(merge, "merge", damaging)
@@ -1180,7 +1239,7 @@ def test_a_part_damaged_before_merging_makes_the_run_invalid(tmp_path, monkeypat
     [
         remove,
         lambda path: path.write_bytes(b"rubbish"),
-        lambda path: flip(path, "cycles/ticks", (1,)),
+        lambda path: add_to(path, "cycles/ticks", (1,)),
     ],
 )
 def test_a_run_resumes_only_from_undamaged_parts(tmp_path, spoil):
@@ -1197,7 +1256,8 @@ def test_a_run_resumes_only_from_undamaged_parts(tmp_path, spoil):
 def test_damage_after_the_checkpoint_is_overwritten(tmp_path):
     out = tmp_path / "out.h5"
     stopped_at(out, 3)
-    flip(PartsFolder(out).part(0), "committed", (0,))
+    with h5py.File(PartsFolder(out).part(0), "r+") as file:
+        file["committed"][0] += 1
     with pytest.raises(
         Damage, match="committed does not match any row of the table 'flushes'; good to cycle 3"
     ):
@@ -1230,7 +1290,7 @@ def test_a_suite_continues_despite_damaged_parts(tmp_path):
     out.parent.mkdir()
     stopped_at(out, 1, suites.load(str(tmp_path / "tiny.toml")).experiments[0].config)
     part = PartsFolder(out).part(0)
-    flip(part, "cycles/ticks", (0,))
+    add_to(part, "cycles/ticks", (0,))
     refused = suite()
     assert (
         refused.code == 1

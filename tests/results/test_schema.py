@@ -20,6 +20,7 @@ from support.results.results_sample import (
     random_run,
     write_run,
 )
+from support.results.stored_parts import columns
 from support.runs.simulate import execute
 
 from healmpi.results import info, integrity, merge, verdict
@@ -259,15 +260,8 @@ def test_every_dataset_of_a_part_is_declared(tmp_path):
         "parts have these sums instead of class_accuracy"
     )
     with h5py.File(PartsFolder(out).part(0)) as file:
-        found = {}
-        file.visititems(
-            lambda path, table: (
-                found.update({path: table.dtype}) if isinstance(table, h5py.Dataset) else None
-            )
-        )
-    assert found == {path: np.dtype(dtype) for path, dtype in expected.items()} | dict.fromkeys(
-        ("committed", "flushes"), np.dtype("i8")
-    )
+        found = {path: values.dtype for path, values in columns(file).items()}
+    assert found == {path: np.dtype(dtype) for path, dtype in expected.items()}
 
 
 def test_title_scenario_and_message_kinds_are_in_the_file(tmp_path):

@@ -24,6 +24,7 @@ from support.engine.stored_arrays import loaded_arrays, stored_arrays
 from support.engine.stored_checkpoints import FAST_RUNS, RUNS, STOP, expected
 from support.launch import SUPPORT
 from support.results.digests import LEARNT, probe
+from support.results.stored_parts import add_to, seal
 from support.runs.simulate import until
 
 from healmpi import state
@@ -31,7 +32,6 @@ from healmpi.engine.checkpoints import checkpoint
 from healmpi.finished_runs.replay_run import replay
 from healmpi.results import info
 from healmpi.results.folder import PartsFolder
-from healmpi.results.part_integrity import chain_again
 from healmpi.runs import computation
 from healmpi.settings import UsageError
 
@@ -312,9 +312,8 @@ def test_a_run_whose_samples_were_split_differently_says_so(tmp_path, capfd):
     out = until(RUNS["epidemic"], tmp_path / "x.h5", STOP)
     index, part = checkpoint.find(PartsFolder(out)), PartsFolder(out).part(0)
     checkpoint.commit(PartsFolder(out), replace(index, healmpi="0.1.0"))
-    with h5py.File(part, "r+") as file:
-        file["partition/sample_indices"][:] = file["partition/sample_indices"][:][::-1]
-        chain_again(file, int(file["flushes"][:].any(axis=1).sum()) - 1)
+    add_to(part, "partition/sample_indices", 0)
+    seal(part)
     until(RUNS["epidemic"], out, None)
     assert "differently: the samples are split or read differently" in capfd.readouterr().err
     assert info.conclusion(out)[0] == []

@@ -71,7 +71,7 @@ def chained(path: Path) -> Path:
     """Write complete parts as healmpi does. Chunks are small: otherwise most of a part is unused
     space.
     """
-    with mock.patch.multiple(writer_module, CHUNK_BYTES=256, FLUSHES_CHUNK_ROWS=4):
+    with mock.patch.multiple(writer_module, CHUNK_BYTES=256, SMALL_CHUNK_BYTES=256):
         for rank in (0, 1):
             _write_part(path, rank)
     return path.with_name(f"{path.name}.parts")
