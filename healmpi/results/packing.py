@@ -127,13 +127,12 @@ class PackedColumn:
         rows, *others = index if isinstance(index, tuple) else (index,)
         wanted = range(len(self))[rows]
         if isinstance(wanted, int):
-            return self._read(wanted, wanted + 1)[0, *others]
-        return self._read(wanted.start, wanted.start + len(wanted))[:, *others]
+            return self._read(slice(wanted, wanted + 1), others)[0]
+        # Whole rows can be much larger than what is asked of them.
+        some = (
+            pieces(wanted.start, wanted.stop, row_bytes(self._table)) if wanted else [slice(0, 0)]
+        )
+        return np.concatenate([self._read(piece, others) for piece in some])
 
-    def _read(self, start: int, stop: int) -> np.ndarray:
-        field = self._field
-        values = np.empty((stop - start, *field.shape), field.dtype)
-        for piece in pieces(start, stop, row_bytes(self._table)):
-            raw = self._table[piece, field.place]
-            values[piece.start - start : piece.stop - start] = field.values(raw)
-        return values
+    def _read(self, rows: slice, others: Sequence[Any]) -> np.ndarray:
+        return self._field.values(self._table[rows, self._field.place])[:, *others].copy()

@@ -35,6 +35,9 @@ from .schema import (
 )
 from .upgrade import EARLIER_KINDS
 
+PACKED_SINCE = 23
+"""Minor version of the first schema with packed parts."""
+
 
 class PartFile:
     """An open part, to be read like an h5py.File; a context manager.
@@ -139,7 +142,8 @@ class PartFile:
         """The members of each valid report, see schema.MEMBERS. Long lists may share an array."""
         stored = self["groups/members"][: committed["members"]]
         lists: list[np.ndarray] = []
-        start, longest_whole = 0, LONGEST_SHORT_LIST if self._start is None else 1
+        is_earlier = minor_of(self.attrs["schema_version"]) < PACKED_SINCE
+        start, longest_whole = 0, LONGEST_SHORT_LIST if is_earlier else 1
         for size in self["groups/size"][: committed["groups"]].tolist():
             is_repeated = size > longest_whole and stored[start] < 0
             lists.append(lists[stored[start]] if is_repeated else stored[start : start + size])

@@ -6,6 +6,7 @@ docs/contest.md   peer_contest.py
 docs/findings.md  differences.py, periods.py, round_times.py, on_hosts.py, decentralizepy_check.py
 docs/claim.md     healing.py
 docs/scale.md     simgrid_cycles.py
+docs/results.md   merge_of_many_parts.py
 
 NAME_parts/  the parts of NAME.py
 racing/      the parts of peer_contest.py

@@ -412,8 +412,11 @@ def as_schema_1_0(part: Path) -> None:
         del file.attrs["run_id"]
 
 
-@pytest.mark.parametrize("convert", [as_schema_1_0, as_schema_1_1])
-def test_parts_of_an_earlier_version_are_merged(good, tmp_path, convert):
+@pytest.mark.parametrize(
+    ("convert", "most_open"), [(as_schema_1_0, 32), (as_schema_1_1, 32), (as_schema_1_1, 1)]
+)
+def test_parts_of_an_earlier_version_are_merged(good, tmp_path, monkeypatch, convert, most_open):
+    monkeypatch.setattr("healmpi.results.parts.MOST_OPEN", most_open)
     out, part = copied(good, tmp_path)
     parts = PartsFolder(out).parts()
     for one in parts:
