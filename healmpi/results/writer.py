@@ -712,7 +712,7 @@ class PartWriter:
 def _partition_columns(partition: Partition, nodes: int) -> dict[str, np.ndarray]:
     indices, label_counts, test_counts = partition
     assert len(indices) == len(label_counts) == nodes
-    columns = {
+    columns: dict[str, Any] = {
         "partition/node_offsets": np.cumsum([0, *map(len, indices)]),
         "partition/sample_indices": np.concatenate(indices) if indices else [],
         "partition/label_counts": label_counts,
