@@ -6,7 +6,7 @@
 Merging, resuming and the analysis read parts through this view, and know no version. Digests are
 those of the stored file, so they are checked without the view.
 
-Up to schema 1.22, a part stored just what this view shows: a dataset for each column, and groups
+Up to schema 1.23, a part stored just what this view shows: a dataset for each column, and groups
 with attributes. Now its columns are packed (packing.py), and its attributes are JSON (part_texts.py).
 """
 
@@ -35,7 +35,7 @@ from .schema import (
 )
 from .upgrade import EARLIER_KINDS
 
-PACKED_SINCE = 23
+PACKED_SINCE = 24
 """Minor version of the first schema with packed parts."""
 
 
@@ -182,7 +182,7 @@ class PartFile:
 
     @functools.cached_property
     def _start(self) -> Start | None:
-        """None for a part up to schema 1.22."""
+        """None for a part up to schema 1.23."""
         table = self._object(START)
         return self._given if table is None else Start.read(table)
 

@@ -25,7 +25,7 @@ Each digest is the SHA-256 of these lines, in this order. Every line ends with a
                   dataset end DIGEST
                   dataset models/parameters DIGEST    if it exists
 
-Up to schema 1.22, each column was a dataset with a line of its own, ordered as in schema.PART_TABLES.
+Up to schema 1.23, each column was a dataset with a line of its own, ordered as in schema.PART_TABLES.
 In place of `start` there were the attributes of the groups `config` and `provenance`. In place of
 `end` there were END_ATTRIBUTES of the root, which the start leaves out, and those of the group `facts`.
 

@@ -67,7 +67,7 @@ from .scores import (
 SCHEMA = "healmpi-results"
 PART_SCHEMA = "healmpi-results-part"
 PEER_SCHEMA = "healmpi-peer-log"
-SCHEMA_VERSION = "1.23"
+SCHEMA_VERSION = "1.24"
 """A reader must reject files with another major version.
 
 A higher minor version only adds data, which older readers can ignore.
@@ -404,7 +404,7 @@ MEMBERS = Column("members", "i4", ("report", "member"), "node", -1,
 """Parts contain the concatenated lists, since the largest size is known only at the end.
 
 There, the single number -N in place of a list of two or more means that of the report N rows before.
-Up to schema 1.22, only long lists were replaced.
+Up to schema 1.23, only long lists were replaced.
 """
 
 LONGEST_SHORT_LIST = 1000
@@ -673,7 +673,7 @@ PART_TABLES: dict[str, tuple[Column, ...]] = {
     )
     for group, columns in TABLES.items()
 }  # fmt: skip
-"""The columns of a part by group. Up to schema 1.22 each was a dataset, now see packing.py."""
+"""The columns of a part by group. Up to schema 1.23 each was a dataset, now see packing.py."""
 
 PART_COLUMNS = {
     f"{group}/{one.name}": one for group, columns in PART_TABLES.items() for one in columns
