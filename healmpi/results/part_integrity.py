@@ -255,8 +255,10 @@ def _follow(tables: Mapping[str, h5py.Dataset], rows: np.ndarray) -> tuple[int, 
     return len(rows) - 1, ""
 
 
-def rows_there(table: h5py.Dataset) -> int:
+def rows_there(table: Table) -> int:
     """Largest number of rows that can be on disk. The shape alone may be wrong."""
+    if isinstance(table, np.ndarray):
+        return len(table)
     return min(len(table), table.id.get_storage_size() // row_bytes(table))
 
 

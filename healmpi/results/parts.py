@@ -7,6 +7,8 @@ A part is used up to its first damaged flush, see part_integrity.py. Parts befor
 digests, so their numbers are checked instead.
 """
 
+import contextlib
+import math
 import os
 import re
 import time
@@ -20,8 +22,8 @@ import numpy as np
 
 from ..files import locks
 from . import Damage, ResultsError, Unreachable, hosting, validation
-from .integrity import SMALL_BYTES, Wrong, damage_of, plain_attributes, plain_objects
-from .packing import PARTITION
+from .integrity import FAULTS, SMALL_BYTES, Wrong, damage_of, plain_attributes, plain_objects
+from .packing import PACKED, PARTITION
 from .part_copies import Copies
 from .part_file import PartFile
 from .part_integrity import (
@@ -33,7 +35,7 @@ from .part_integrity import (
     last_cycle,
     undamaged,
 )
-from .part_texts import END_ATTRIBUTES, START, shared
+from .part_texts import END_ATTRIBUTES, shared
 from .reader import check_schema, closed_on_error, once, open_apart
 from .schema import (
     COMMITTED,
@@ -260,12 +262,20 @@ def _open_and_examine(
         if not reading and path.is_symlink():
             raise Damage(path, "the file", "is a symbolic link; a part must be a regular file")
         found = plain_objects(stored, path, with_attributes=True)
-        for name in (START, PARTITION):  # the checks would read them several times
-            if isinstance(table := found.get(name), h5py.Dataset) and table.nbytes <= SMALL_BYTES:
-                found[name] = table[:]
+        if not reading:
+            _load_small_tables(found)
         file = PartFile(stored, found)
         # A reader has all parts open, and each of their open tables would take memory.
         return _examined(file, found, path, verify), PartFile(stored) if reading else file
+
+
+def _load_small_tables(found: dict[str, Any]) -> None:
+    """Replace small packed tables by their values, which would be read several times."""
+    for path in (PARTITION, *PACKED.values()):
+        table = found.get(path)
+        if isinstance(table, h5py.Dataset) and math.prod(table.shape) <= SMALL_BYTES:
+            with contextlib.suppress(*FAULTS):  # the checks find out how many rows can be read
+                found[path] = table[:]
 
 
 _MODELS = {path: one for path, one in PART_COLUMNS.items() if path.startswith("models/")}

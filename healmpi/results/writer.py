@@ -363,21 +363,19 @@ class PartWriter:
                  "numbers": [*numbers]}  # fmt: skip
         texts = {"json": config_json, "toml": config_toml, "changed": config_changed}
         columns = {kind: layout.text for kind, layout in self._layouts.items()}
-        tables = {}
+        tables: dict[str, np.ndarray] = {}
         if partition is not None:
             layout, tables[PARTITION] = single_row(_partition_columns(partition, len(nodes)))
             columns[PARTITION] = layout.text
-        start = Start(attrs, texts, dict(provenance), columns).stored()
+        tables[START] = Start(attrs, texts, dict(provenance), columns).stored()
         try:
-            self._reserve(SMALL_CHUNK_BYTES + sum(one.size for one in (start, *tables.values())))
+            self._reserve(SMALL_CHUNK_BYTES + sum(one.size for one in tables.values()))
         except OSError:
             self._file.close()
             self._path.unlink()
             raise
         self._root.set({"schema": PART_SCHEMA, "schema_version": SCHEMA_VERSION})
-        _write_start(self._file, start)
-        self._hold({START: start})
-        self._create_tables({START: digest(start)} | self._store(tables))
+        self._create_tables(self._store(tables))
         self._file.flush()
 
     @classmethod
@@ -437,7 +435,7 @@ class PartWriter:
         root = start.root | {"config_hash": hash_of(start.config["json"])}
         with self._copied() as copy, open_file(copy, "r+") as file:
             del file[START]
-            _write_start(file, start._replace(root=root).stored())
+            file[START] = start._replace(root=root).stored()
             chain_again(file, self._flushed)
 
     @contextlib.contextmanager
@@ -719,12 +717,6 @@ def _partition_columns(partition: Partition, nodes: int) -> dict[str, np.ndarray
         "partition/test_counts": test_counts,
     }
     return {path: np.asarray(values, column(path).dtype) for path, values in columns.items()}
-
-
-def _write_start(file: h5py.File, start: np.ndarray) -> None:
-    """It is compressed: most of it is the configuration, with its comments."""
-    chunk = (min(start.size, LONGEST_CHUNK_BYTES),)
-    create_table(file, START, start.dtype, start.shape, chunk, filters=COMPRESSED)[:] = start
 
 
 # Collect the new rows of each table.

@@ -106,7 +106,7 @@ def test_the_part_of_a_hub_in_a_large_job_has_at_most_200_kb(tmp_path, ranks):
         lists = [one.tolist() for one in file.members(part.committed)]
     assert lists == [hubs[0]] * 60 + [hubs[1]] * 3 and part.hosted == [0, ranks]
     with h5py.File(path) as stored:
-        assert stored["start"].size < len(settings.to_toml()) + 20_000, "no list of the ranks"
+        assert stored["start"].size < 30_000, "the list of the ranks would add 40 kB"
 
 
 def test_a_look_at_the_output_path_examines_only_the_first_part(tmp_path):

@@ -18,7 +18,7 @@ from healmpi.engine import audit
 from healmpi.engine.checkpoints import state_file
 from healmpi.engine.stop_conditions import Limits
 from healmpi.job.ranks import Ranks
-from healmpi.results import info, joining, merge, part_file, writer
+from healmpi.results import info, joining, merge
 from healmpi.results.reader import open_results
 from healmpi.runs import memory_need, run_one
 from healmpi.runs.options import Options
@@ -137,8 +137,7 @@ def test_a_long_list_of_members_is_stored_once(tmp_path, monkeypatch):
         assert "long_lists" not in file["groups"]
         expected = [row[row >= 0].tolist() for row in file["groups/members"][:]]
     assert expected == [[*range(8)]] * 16 + [[*range(6)]] * 6
-    for module in (writer, part_file, joining):
-        monkeypatch.setattr(module, "LONGEST_SHORT_LIST", 6)
+    monkeypatch.setattr(joining, "LONGEST_SHORT_LIST", 6)
     path = in_pieces(options, tmp_path, [1])
     assert info.conclusion(path)[0] == []
     with h5py.File(path) as file:

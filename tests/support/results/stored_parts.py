@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import json
 import math
+import zlib
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +19,8 @@ from healmpi.results.schema import COMMITTED
 
 def texts(file: h5py.File, name: str) -> dict[str, Any]:
     """Return the JSON of the dataset `start` or `end`."""
-    return json.loads(file[name][:].tobytes())
+    own, _, common = file[name][:].tobytes().partition(b"\n")
+    return json.loads(own) | (json.loads(zlib.decompress(common)) if common else {})
 
 
 def set_text(part: Path, name: str, group: str, **values: Any) -> None:
@@ -26,8 +28,11 @@ def set_text(part: Path, name: str, group: str, **values: Any) -> None:
     with h5py.File(part, "r+") as file:
         found = texts(file, name)
         found[group] |= values
+        common = {key: found.pop(key) for key in ("config", "provenance") if key in found}
+        stored = json.dumps(found).encode()
+        stored += b"\n" + zlib.compress(json.dumps(common).encode()) if common else b""
         del file[name]
-        file[name] = np.frombuffer(json.dumps(found).encode(), np.uint8)
+        file[name] = np.frombuffer(stored, np.uint8)
 
 
 def _unpacked(file: h5py.File) -> dict[str, np.ndarray]:
