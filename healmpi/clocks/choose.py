@@ -159,6 +159,7 @@ def transport_of(
     timeout_s: float,
     wire_checks: bool = False,
     direct: bool = True,
+    stays_awake: bool = False,
 ) -> Transport:
     """The transport between all nodes of a run.
 
@@ -169,6 +170,7 @@ def transport_of(
     - wire_checks: see transport/wire_checks.py
     - direct: whether a single process may compute overlay steps and rounds without messages, see
       Transport
+    - stays_awake: for ranks in lockstep, see transport/backoff.py
     """
     if isinstance(clock, RealTimeClock):
         carrier = Carrier(clock) if job is None else _carrier(clock, job, timeout_s, wire_checks)
@@ -185,7 +187,9 @@ def transport_of(
         return LocalTransport(model_size, average, direct)
     from healmpi.clocks.lockstep.mpi import MpiTransport
 
-    return MpiTransport(*options)
+    transport = MpiTransport(*options)
+    transport.stays_awake = stays_awake
+    return transport
 
 
 def _carrier(clock: RealTimeClock, job: Job, timeout_s: float, wire_checks: bool) -> Carrier:

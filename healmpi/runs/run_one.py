@@ -374,6 +374,7 @@ def _transport(prepared: Prepared, ranks: Ranks) -> Transport:
         config.chosen.average.among_hubs,
         config.limits.step_timeout_s,
         config.results.wire_checks,
+        stays_awake=config.results.headline,
     )
 
 

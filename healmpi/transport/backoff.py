@@ -1,6 +1,8 @@
 """How a rank waits for others: it polls, then yields its core, and then sleeps.
 
 If ranks share cores, a rank that polled all the time would take the core from those that work.
+A sleeping rank does not advance MPI's transfers, and delays each step of a collective operation. So
+in a run that measures the network, a rank with a core of its own only yields.
 """
 
 import os
@@ -29,11 +31,13 @@ class Backoff:
 
     - shared: whether there are more ranks than cores
     - timeout_s: seconds after which `rest` raises StepTimeout
+    - stays_awake: whether a rank with a core of its own yields instead of sleeping
 
     eager: number of unsuccessful polls before the caller needs to call `rest`
     """
 
-    def __init__(self, shared: bool, timeout_s: float, rank: int):
+    def __init__(self, shared: bool, timeout_s: float, rank: int, stays_awake: bool = False):
+        self._sleeps = shared or not stays_awake
         self._shared, self._timeout_s, self._rank = shared, timeout_s, rank
         self.eager = 0 if shared else LOOKS
         self._begun = time.perf_counter()
@@ -50,8 +54,11 @@ class Backoff:
             os.sched_yield()
         elif self._shared or self._looks > POLLS:
             self._check_deadline()
-            time.sleep(self._nap_s)
-            self._nap_s = min(2 * self._nap_s, LONGEST_NAP_S)
+            if self._sleeps:
+                time.sleep(self._nap_s)
+                self._nap_s = min(2 * self._nap_s, LONGEST_NAP_S)
+            else:
+                os.sched_yield()
 
     def _check_deadline(self) -> None:
         if time.perf_counter() - self._begun > self._timeout_s:

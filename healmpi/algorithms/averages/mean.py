@@ -14,7 +14,7 @@ from healmpi.algorithms.averaging import (
 )
 from healmpi.machine import model_buffers
 
-BLOCK_VALUES = 2**16
+BLOCK_VALUES = 2**17
 """A long mean is added, divided and checked in such blocks, which stay in the cache."""
 
 

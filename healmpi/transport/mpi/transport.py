@@ -65,9 +65,12 @@ class MpiRank(TransportBase):
     - timeout_s: maximum wait for a step to close
     - wire_checks: whether everything that MPI transfers gets a checksum
     - comm: communicator of the ranks that host the nodes; None for all ranks
+
+    stays_awake: see Backoff
     """
 
     direct = False
+    stays_awake = False
 
     def __init__(
         self,
@@ -128,7 +131,7 @@ class MpiRank(TransportBase):
         return following
 
     def _patience(self) -> Backoff:
-        return Backoff(self._shared, self._timeout_s, self.rank)
+        return Backoff(self._shared, self._timeout_s, self.rank, self.stays_awake)
 
     # Communication outside of the protocol.
 
