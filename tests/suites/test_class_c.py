@@ -90,6 +90,21 @@ def test_class_c_has_the_same_models_on_any_number_of_ranks(flavour, ranks, tmp_
         assert file["models/sha256"].asstr()[:].tolist() == alone
 
 
+@pytest.mark.mpi
+@pytest.mark.only_in_all
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
+def test_class_c_with_a_small_model_is_valid_on_64_ranks(flavour, tmp_path):
+    small = sets("model.hidden=[16]")
+    done = healmpi_mpi(flavour, 64, "suite", "C", *small, "-o", "C", cwd=tmp_path, timeout_s=880)
+    assert done.code == 0 and "\nVALID\n" in done.out, done.err
+    assert "FOM healing_cycles 1 cycle" in done.out
+    alone = simulate_config(class_c(64, "model.hidden=[16]")).host.result(False).digests
+    with h5py.File(tmp_path / "C/heal-s1.h5") as file:
+        assert file["summary/busiest_link_models"][()] == pytest.approx(7 + 2 * 7 / 8, rel=0.01)
+        assert file["models/sha256"].asstr()[:].tolist() == alone
+
+
 # The benchmarks for sizes that no machine has.
 
 

@@ -21,10 +21,11 @@ are broken at random, or if `backward_age` is below 3. If nodes forget silent pe
 and half of all nodes crash, every second run lacks a hub for ever.
 """
 
+import struct
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, fields
-from itertools import chain
+from itertools import batched, chain
 from typing import ClassVar
 
 import numpy as np
@@ -447,7 +448,7 @@ class ElevatorNode(Overlay):
 
     def _frequency(self) -> Counter[int]:
         """Return how often each id occurs in the received views, without ignored peers."""
-        frequency = Counter(chain.from_iterable(self.answers.values()))
+        frequency = count_ids([*self.answers.values()])
         for peer in self._silent:
             frequency.pop(peer, None)
         return frequency
@@ -646,6 +647,22 @@ class ElevatorNode(Overlay):
 
 UNKNOWN_PEER = 3
 """Initial count of unanswered requests for a peer that is known only from other nodes' views."""
+
+
+MANY_VIEWS = 128
+"""From this many views on, numpy counts their ids faster. It takes so many at a time."""
+
+
+def count_ids(views: Sequence[Sequence[int]]) -> Counter[int]:
+    """Return how often each id occurs in some views."""
+    if len(views) < MANY_VIEWS:
+        return Counter(chain.from_iterable(views))
+    frequency = Counter[int]()
+    for some in batched(views, MANY_VIEWS, strict=False):
+        packed = b"".join([struct.pack(f"{len(view)}i", *view) for view in some])
+        ids, times = np.unique(np.frombuffer(packed, np.int32), return_counts=True)
+        frequency.update(dict(zip(ids.tolist(), times.tolist(), strict=True)))
+    return frequency
 
 
 def most_frequent(frequency: Counter[int], count: int) -> list[int]:
