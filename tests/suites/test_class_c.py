@@ -95,7 +95,8 @@ def test_class_c_has_the_same_models_on_any_number_of_ranks(flavour, ranks, tmp_
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("flavour", ["openmpi", "mpich"])
 def test_class_c_with_a_small_model_is_valid_on_64_ranks(flavour, tmp_path):
-    small = sets("model.hidden=[16]")
+    # Forked ranks share the pages of torch, which the estimate counts for each of them.
+    small = sets("model.hidden=[16]", "limits.check_memory=false")
     done = healmpi_mpi(flavour, 64, "suite", "C", *small, "-o", "C", cwd=tmp_path, timeout_s=880)
     assert done.code == 0 and "\nVALID\n" in done.out, done.err
     assert "FOM healing_cycles 1 cycle" in done.out
