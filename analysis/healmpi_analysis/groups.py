@@ -316,14 +316,14 @@ def baselines_of(groups: Sequence[Group], everything: Sequence[Group]) -> list[B
     return found
 
 
-def _task(record: Record, *, one_node: bool = False) -> tuple:
+def _task(record: Record, *, one_node: bool = False, any_size: bool = False) -> tuple:
     """Return the main score, and the options of data set, task and model.
 
     one_node: omit the options that have no effect on a single node.
+    any_size: omit the number of generated samples.
     """
     ignored = (*_WITHIN_A_TASK, *(_WITHOUT_EFFECT_ON_ONE_NODE if one_node else ()))
-    if record.main.empty:
-        # Without scores only times are compared, and in weak scaling the data grow with the nodes.
+    if any_size:
         ignored += ("data.samples",)
     options = tuple(
         (name, value)
@@ -375,10 +375,12 @@ def split_tasks(records: Sequence[Record]) -> list[Task]:
     The central baseline does not depend on the partition, so it belongs to every task with its data
     set and model.
     """
-    found = by([record for record in records if not _is_alone(record)], _task)
+    # Without any scores only times are compared, and in weak scaling the data grow with the nodes.
+    task_of = functools.partial(_task, any_size=all(record.main.empty for record in records))
+    found = by([record for record in records if not _is_alone(record)], task_of)
     for one in filter(_is_alone, records):
-        task = _task(one, one_node=True)
-        alike = [runs for runs in found.values() if _task(runs[0], one_node=True) == task]
+        task = task_of(one, one_node=True)
+        alike = [runs for runs in found.values() if task_of(runs[0], one_node=True) == task]
         for runs in alike or [found.setdefault(task, [])]:
             runs.append(one)
     tasks = sorted(found.values(), key=lambda runs: -len(runs))
