@@ -270,6 +270,8 @@ def test_a_ledger_selects_no_custom_code():
 @pytest.mark.parametrize("number", range(8))
 def test_random_runs_have_the_same_models_with_and_without_a_ledger(number, tmp_path):
     job = [*ledger_runs.job(number, attacked=False), "faults.churn_ids=reused"]  # as with a ledger
+    if "run.algorithm=heal+" in job:
+        job.append("rule.trains_ahead=false")  # a ledger rules out rounds that overlap
     kept = execute([*job, *LEDGER], tmp_path / "with.h5")
     assert same_models(kept, execute(job, tmp_path / "without.h5"))
     assert complaints(kept) == [] and not ledger_of(tmp_path / "without.h5").exists()
