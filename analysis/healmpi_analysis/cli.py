@@ -198,25 +198,35 @@ def _print_left_out(reasons: Iterable[str]) -> None:
         print(f"healmpi-report: left out: {reason}", file=sys.stderr)
 
 
+def _add_picture(parser: argparse.ArgumentParser, default: str) -> None:
+    text = f"the picture, a .png or .svg file (default: {default})"
+    parser.add_argument("-o", "--out", type=Path, default=Path(default), metavar="FILE", help=text)
+
+
+def _renderer_for(out: Path) -> Callable[[Any], bytes]:
+    """Return what turns a picture into the content of this file. Raises _BadArguments."""
+    if out.suffix == ".png":
+        return lambda picture: picture.png()
+    if out.suffix == ".svg":
+        return lambda picture: picture.svg()
+    raise _BadArguments(_wrong_ending(out, ".png or .svg"))
+
+
 def _add_healing(parser: argparse.ArgumentParser) -> None:
     parser.description = (
         "Draw which nodes were hubs in each cycle, above the score, and print when hubs crashed "
         "and which nodes took over. Of more than 6 runs, those whose hubs crashed are preferred."
     )
     _add_places(parser)
-    text = "the picture, a .png or .svg file (default: healing.png)"
-    default = Path("healing.png")
-    parser.add_argument("-o", "--out", type=Path, default=default, metavar="FILE", help=text)
+    _add_picture(parser, "healing.png")
 
 
 def _healing(options: argparse.Namespace) -> int:
-    if options.out.suffix not in (".png", ".svg"):
-        raise _BadArguments(_wrong_ending(options.out, ".png or .svg"))
+    render = _renderer_for(options.out)
     from healmpi_analysis.hubs.summary import healing
 
     made = healing(options.places, quiet=options.quiet)
-    picture = made.picture.png() if options.out.suffix == ".png" else made.picture.svg()
-    _write(options.out, picture, keep=True)
+    _write(options.out, render(made.picture), keep=True)
     print(f"{made.text}\npicture: {options.out}")
     return OK
 
@@ -355,18 +365,15 @@ def _add_headline(parser: argparse.ArgumentParser) -> None:
     )
     _add_no_verify(parser)
     parser.add_argument("places", nargs="+", type=Path, metavar="DIR", help="a folder or a file")
-    text = "the picture, a .png or .svg file (default: headline.png)"
-    default = Path("headline.png")
-    parser.add_argument("-o", "--out", type=Path, default=default, metavar="FILE", help=text)
+    _add_picture(parser, "headline.png")
 
 
 def _headline(options: argparse.Namespace) -> int:
-    if options.out.suffix not in (".png", ".svg"):
-        raise _BadArguments(_wrong_ending(options.out, ".png or .svg"))
+    render = _renderer_for(options.out)
     from healmpi_analysis.figures.headline import headline_picture, read_sizes
 
     picture = headline_picture(read_sizes(options.places))
-    _write(options.out, picture.png() if options.out.suffix == ".png" else picture.svg(), keep=True)
+    _write(options.out, render(picture), keep=True)
     print(f"picture: {options.out}")
     return OK
 
